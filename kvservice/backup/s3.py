@@ -1,5 +1,8 @@
 """The backup store for a bucket on S3 or an S3-compatible server, using obstore.
 
+Only requests that all such servers know are used. Files are deleted one by one, because some lack the bulk delete. A
+checksum header is sent only once the server has asked for one: Object Lock requires it, but some servers reject it.
+
 Guarantees: every file is a single PUT, so a killed run leaves no billable multipart upload. Errors contain only the
 server's code and message, because the rest of its response may echo the signed request with a session token.
 Leaves to the caller: creating the bucket.
@@ -8,10 +11,12 @@ Leaves to the caller: creating the bucket.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from asyncio import gather, sleep
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
@@ -23,61 +28,109 @@ RETRIES_MAX: Final = 5
 """With obstore's backoff, a server that is down is reported within a few seconds."""
 SILENCE: Final = timedelta(minutes=2)
 """The timeout of one request, enough for an 8 MiB file at 70 KB/s."""
+BUSY_PAUSES_SECONDS: Final = (1, 2, 4, 8, 15, 15, 15)
+"""Further retries, for a minute in all, if the server responds but asks for fewer requests."""
+DELETES_MAX: Final = 16
+"""Concurrent DELETE requests."""
+_BUSY: Final = re.compile(r"status code: (?:429|503)\b|<Code>SlowDown<")
+_WANTS_CHECKSUM: Final = re.compile("Content-?MD5|x-amz-checksum", re.IGNORECASE)
+
+T = TypeVar("T")
 
 
 class BucketStore:
     """A Store below a prefix of a bucket."""
 
     def __init__(self, target: str, environment: Mapping[str, str]) -> None:
-        bucket, prefix, config, client_options = settings_of(target, environment)
-        self.target = f"s3://{bucket}/{prefix}".rstrip("/")
-        with self._mapping_errors():
-            self._store = S3Store(
-                bucket,
-                prefix=prefix or None,
-                config=config,
-                client_options=client_options | {"timeout": SILENCE},
+        self._settings = settings_of(target, environment)
+        self.target = f"s3://{self._settings.bucket}/{self._settings.prefix}".rstrip("/")
+        self._store = self._open()
+
+    def _open(self, **config: str) -> S3Store:
+        settings = self._settings
+        try:
+            return S3Store(
+                settings.bucket,
+                prefix=settings.prefix or None,
+                config=settings.config | {"disable_bulk_delete": True} | config,
+                client_options=settings.client_options | {"timeout": SILENCE},
                 retry_config={"max_retries": RETRIES_MAX},
             )
+        except (BaseError, OSError, ValueError) as error:
+            raise self._error_of(error) from None
 
     async def is_empty(self) -> bool:
         """Return whether the prefix is empty, apart from the empty objects that web consoles create for folders."""
-        with self._mapping_errors():
+
+        async def request() -> bool:
             async for files in self._store.list():
                 if any(file["size"] for file in files):
                     return False
-        return True
+            return True
+
+        return await self._run(request)
 
     async def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of every file below a folder, by full name."""
-        with self._mapping_errors():
+
+        async def request() -> dict[str, int]:
             return {file["path"]: file["size"] async for files in self._store.list(folder) for file in files}
+
+        return await self._run(request)
 
     async def get(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is no such file."""
-        with self._mapping_errors():
+
+        async def request() -> bytes | None:
             try:
                 found = await self._store.get_async(name)
             except FileNotFoundError:
                 return None
             return bytes(await found.bytes_async())
 
+        return await self._run(request)
+
     async def put(self, name: str, content: bytes) -> None:
         """Create or replace a file."""
-        with self._mapping_errors():
-            await self._store.put_async(name, content, use_multipart=False)
+
+        async def request() -> None:
+            try:
+                await self._store.put_async(name, content, use_multipart=False)
+            except BaseError as error:
+                if not _WANTS_CHECKSUM.search(_cause_of(str(error))):
+                    raise
+                self._store = self._open(checksum_algorithm="SHA256")
+                await self._store.put_async(name, content, use_multipart=False)
+
+        await self._run(request)
 
     async def delete(self, names: Sequence[str]) -> None:
         """Remove those of the files that exist."""
-        with self._mapping_errors():
-            await self._store.delete_async(names)
 
-    @contextmanager
-    def _mapping_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except (BaseError, OSError, ValueError) as error:
-            raise StoreError(f"{self.target}: {_cause_of(str(error))}") from None
+        async def request(name: str) -> None:
+            # Amazon reports success for a missing file, and some other servers 404.
+            with suppress(FileNotFoundError):
+                await self._store.delete_async(name)
+
+        for at in range(0, len(names), DELETES_MAX):
+            deletes = [self._run(partial(request, name)) for name in names[at : at + DELETES_MAX]]
+            for outcome in await gather(*deletes, return_exceptions=True):
+                if outcome is not None:
+                    raise outcome
+
+    async def _run(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Run an idempotent request, and repeat it while the server is busy. Raises StoreError."""
+        pauses = iter(BUSY_PAUSES_SECONDS)
+        while True:
+            try:
+                return await request()
+            except (BaseError, OSError, ValueError) as error:
+                if not _BUSY.search(str(error)) or (pause_seconds := next(pauses, None)) is None:
+                    raise self._error_of(error) from None
+            await sleep(pause_seconds)
+
+    def _error_of(self, error: Exception) -> StoreError:
+        return StoreError(f"{self.target}: {_cause_of(str(error))}")
 
 
 def _cause_of(text: str) -> str:

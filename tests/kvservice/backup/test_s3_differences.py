@@ -1,0 +1,141 @@
+"""The bucket store against a mock of servers that differ from a plain bucket at Amazon."""
+
+import os
+import threading
+from base64 import b64encode
+from hashlib import sha256
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
+
+import pytest
+
+from kvservice.backup import s3
+from kvservice.backup.errors import StoreError
+
+
+class Bucket(BaseHTTPRequestHandler):
+    """Has no bulk delete, answers 404 to the DELETE of a missing file, and rejects checksums unless it is locked."""
+
+    def serve(self):
+        server, name = self.server, urlsplit(self.path).path.removeprefix("/bucket").lstrip("/")
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        checksum = self.headers.get("x-amz-checksum-sha256")
+        server.methods.append(self.command)
+        if server.refusals:
+            return self.refuse(*server.refusals.pop())
+        if self.command == "POST":
+            return self.refuse(501, "NotImplemented")
+        if self.command == "PUT":
+            if server.is_locked and checksum != b64encode(sha256(body).digest()).decode():
+                return self.refuse(400, "InvalidRequest", "Object Lock needs a Content-MD5 or x-amz-checksum- header")
+            if checksum and not server.is_locked:
+                return self.refuse(400, "InvalidArgument", "Unsupported header x-amz-checksum-sha256")
+            server.files[name] = body
+            return self.answer(200)
+        if not name:
+            listed = "".join(
+                f"<Contents><Key>{key}</Key><Size>{len(content)}</Size>"
+                "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+                for key, content in server.files.items()
+            )
+            return self.answer(200, f"<ListBucketResult>{listed}</ListBucketResult>".encode())
+        if name not in server.files:
+            return self.refuse(404, "NoSuchKey")
+        if self.command == "DELETE":
+            del server.files[name]
+            return self.answer(204)
+        return self.answer(200, server.files[name])
+
+    do_GET = do_PUT = do_POST = do_DELETE = serve  # noqa: N815
+
+    def refuse(self, status, code, text="Refused"):
+        self.answer(status, f"<Error><Code>{code}</Code><Message>{text}</Message></Error>".encode())
+
+    def answer(self, status, body=b""):
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Connection", "close")
+        self.send_header("ETag", '"1"')
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_arguments):
+        pass
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 64
+
+
+@pytest.fixture
+def bucket():
+    with Server(("127.0.0.1", 0), Bucket) as server:
+        server.files, server.methods, server.refusals, server.is_locked = {}, [], [], False
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """The pauses of the store, which take no time. The library's own quick retries are turned off."""
+    taken = []
+
+    async def sleep(seconds):
+        taken.append(seconds)
+
+    monkeypatch.setattr(s3, "sleep", sleep, raising=False)
+    monkeypatch.setattr(s3, "RETRIES_MAX", 0)
+    return taken
+
+
+@pytest.fixture
+def store(bucket, pauses, monkeypatch):
+    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    keys = {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "secret-word"}
+    return s3.BucketStore("s3://bucket", {**keys, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{bucket.server_port}"})
+
+
+async def test_files_are_deleted_without_the_bulk_request_even_if_some_are_missing(bucket, store):
+    names = [f"log/{number}" for number in range(40)]
+    bucket.files.update(dict.fromkeys([*names[1::2], "kept"], b"x"))
+    await store.delete(names)
+    assert list(bucket.files) == ["kept"]
+
+
+async def test_a_delete_that_is_denied_is_an_error(bucket, store):
+    bucket.refusals = [(403, "AccessDenied")]
+    with pytest.raises(StoreError, match="AccessDenied"):
+        await store.delete(["a", "b"])
+
+
+@pytest.mark.parametrize("is_locked", [True, False])
+async def test_a_checksum_is_sent_only_to_a_server_that_demands_it(bucket, store, is_locked):
+    bucket.is_locked = is_locked
+    for name in "abc":
+        await store.put(name, name.encode())
+    assert bucket.files == {"a": b"a", "b": b"b", "c": b"c"}
+    assert bucket.methods == ["PUT"] * (3 + is_locked)
+
+
+@pytest.mark.parametrize("refusal", [(503, "SlowDown"), (503, "ServiceUnavailable"), (429, "TooManyRequests")])
+async def test_every_request_outlasts_a_busy_server(bucket, store, refusal):
+    async def when_busy(request):
+        bucket.refusals = [refusal] * 5
+        return await request
+
+    await when_busy(store.put("log/a", b"abc"))
+    assert await when_busy(store.get("log/a")) == b"abc"
+    assert await when_busy(store.sizes("log")) == {"log/a": 3}
+    assert not await when_busy(store.is_empty())
+    await when_busy(store.delete(["log/a"]))
+    assert bucket.files == {}
+
+
+@pytest.mark.parametrize(("status", "code", "seconds"), [(503, "SlowDown", 60), (403, "AccessDenied", 0)])
+async def test_only_a_busy_server_is_waited_for_and_only_for_a_minute(bucket, store, pauses, status, code, seconds):
+    bucket.refusals = [(status, code)] * 100
+    with pytest.raises(StoreError, match=f"^s3://bucket: {code}: Refused$"):
+        await store.put("a", b"a")
+    assert sum(pauses) == seconds
