@@ -39,9 +39,12 @@ from kvservice.sockets.listening import bound
 
 BACKLOG: Final = 128  # enough for probes and a scraper or two; the kernel refuses the rest
 CONNECTIONS_MAX: Final = 64
-"""A connection beyond this evicts the one that has waited longest, so that probes always get through."""
+"""A connection beyond this evicts an idle one, or else the one that has waited longest, so probes get through."""
 CALL_SECONDS: Final = 30.0
 """A connection is closed if it does not complete a request and its response within this time."""
+IDLE_SECONDS: Final = 660
+"""How long a connection stays open between requests. Proxies keep theirs for up to ten minutes, and must be the side
+that closes: a request that crosses the node's close fails with 502."""
 STOP_SECONDS: Final = 2.0
 DATE_SECONDS: Final = 1.0
 SAMPLES_A_SLICE: Final = 64  # the library takes 7 us per line, so a slice takes half a millisecond
@@ -82,6 +85,7 @@ class AdminPlane:
             server_header=False,
             proxy_headers=False,
             backlog=BACKLOG,
+            timeout_keep_alive=IDLE_SECONDS,
             timeout_graceful_shutdown=1,
         )
         self._server = _NodeUvicorn(config)
@@ -177,12 +181,17 @@ class Caller(H11Protocol):
     """A connection to the admin port."""
 
     since_s = 0.0
-    """The event loop time of the connect or of the last response."""
+    """The event loop time of the connect, of the start of the current request, or else of the last response."""
     without_certificate: ASGIApp | None = None
     """The application to use if the client presents no certificate; None if no certificate is required."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the last response has been sent, and no byte of another request has arrived."""
+        return self.timeout_keep_alive_task is not None and not self.transport.get_write_buffer_size()
+
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Accept the connection. If that exceeds CONNECTIONS_MAX, evict the one that has waited longest."""
+        """Accept the connection. If that exceeds CONNECTIONS_MAX, evict another."""
         super().connection_made(transport)
         self.app_state = {**self.app_state, ABORT: transport.abort}
         if self.without_certificate is not None and not transport.get_extra_info("peercert"):
@@ -190,10 +199,16 @@ class Caller(H11Protocol):
         self.since_s = self.loop.time()
         callers = [one for one in self.connections if isinstance(one, Caller) and not one.transport.is_closing()]
         if len(callers) > CONNECTIONS_MAX:
-            min(callers, key=lambda caller: caller.since_s).transport.abort()
+            min(callers, key=lambda caller: (not caller.is_idle, caller.since_s)).transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        """Start the timeout of a request at its first byte."""
+        if self.is_idle:
+            self.since_s = self.loop.time()
+        super().data_received(data)
 
     def on_response_complete(self) -> None:
-        """Restart the timeout for the next request."""
+        """Restart the timeout, for the rest of the response and for a pipelined request."""
         super().on_response_complete()
         self.since_s = self.loop.time()
 
@@ -215,7 +230,7 @@ class _NodeUvicorn(uvicorn.Server):
         while not await self.on_tick(0):
             overdue_s = asyncio.get_running_loop().time() - CALL_SECONDS
             for caller in list(self.server_state.connections):
-                if isinstance(caller, Caller) and caller.since_s < overdue_s:
+                if isinstance(caller, Caller) and caller.since_s < overdue_s and not caller.is_idle:
                     caller.transport.abort()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._ending.wait(), DATE_SECONDS)

@@ -35,7 +35,7 @@ from kvservice.http.api.sending import json_response
 from kvservice.http.api.values import Strict
 
 ANSWER_SECONDS: Final = 20.0
-"""The admin port closes a connection 30 s after its last response, and 5 s of these may have been idle."""
+"""The admin port closes a connection 30 s after its request began, which leaves 10 s to transfer body and response."""
 UNUSED_BODY_BYTES_MAX: Final = 1024
 """Some clients send `{}` with GET and DELETE."""
 HEADERS: Final = {

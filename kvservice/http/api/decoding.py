@@ -7,25 +7,28 @@ from __future__ import annotations
 
 import re
 from codecs import BOM_UTF8
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from json import detect_encoding
 from typing import Final
 from urllib.parse import parse_qsl
 
 import msgspec
+from msgspec.inspect import IntType, ListType, Metadata, StructType, Type, UnionType, type_info
 from starlette.requests import Request
 
 from kvservice.dispatch.admission import CARRIED_BYTES_MAX
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.status import InvalidField
 from kvservice.http.api.errors import HttpError
-from kvservice.http.api.values import Strict
+from kvservice.http.api.values import Binary, Strict
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 
 BODY_BYTES_MAX: Final = CARRIED_BYTES_MAX
 """The size limit of a command in a cluster. At the default settings, the largest value is 22 MB in base64."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
+_ERROR_PATH: Final = re.compile(r" - at `\$([^`]+)`$")
 
 
 def query_of(request: Request, shape: type[Strict]) -> Strict:
@@ -72,7 +75,44 @@ def _check_length(size_bytes: int, bytes_max: int) -> None:
 
 def body_of(body: bytearray, shape: type[Strict]) -> Strict:
     """Return the body; an empty one is an empty object. Raise InvalidField."""
+    if not (encoding := detect_encoding(body)).startswith("utf-8"):
+        raise InvalidField("body", f"it is encoded in {encoding[:6].upper()}; send it as UTF-8")
     try:
         return msgspec.json.decode(body.removeprefix(BOM_UTF8) or b"{}", type=shape)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.ValidationError as error:
+        raise InvalidField("body", _explained(str(error), shape)) from None
+    except msgspec.DecodeError as error:
         raise InvalidField("body", str(error)) from None
+    except UnicodeDecodeError:
+        raise InvalidField("body", 'it is not UTF-8; convert it, or send other bytes as {"base64": "…"}') from None
+
+
+def _explained(message: str, shape: type[Strict]) -> str:
+    """Reword an error of msgspec about a field of bytes, which it describes as `str | object`."""
+    if (at := _ERROR_PATH.search(message)) is None:
+        return message
+    types = list(_alternatives(type_info(shape)))
+    for name in re.findall(r"\.(\w+)|\[\d+\]", at[1]):
+        if name:
+            fields = [field for one in types if isinstance(one, StructType) for field in one.fields]
+            inner = [field.type for field in fields if field.encode_name == name]
+        else:
+            inner = [one.item_type for one in types if isinstance(one, ListType)]
+        types = [one for declared in inner for one in _alternatives(declared)]
+    if not any(isinstance(one, StructType) and one.cls is Binary for one in types):
+        return message
+    takes_numbers = any(isinstance(one, IntType) for one in types)
+    allowed = "a string, a number" if takes_numbers else "a string"
+    advice = "a document" if takes_numbers else "a number or a document"
+    return f'`{at[1].removeprefix(".")}` is {allowed} or {{"base64": "…"}}; send {advice} as a string'
+
+
+def _alternatives(declared: Type) -> Iterator[Type]:
+    """Yield the members of a union, or else the type itself, without annotations."""
+    if isinstance(declared, Metadata):
+        yield from _alternatives(declared.type)
+    elif isinstance(declared, UnionType):
+        for member in declared.types:
+            yield from _alternatives(member)
+    else:
+        yield declared

@@ -8,14 +8,17 @@ Guarantees: no byte is lost in either direction. An object in a reply is binary 
 from __future__ import annotations
 
 from math import isfinite
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
 from kvservice.commands.internal.txn import DIGEST_DIGITS
 from kvservice.grpc.commands import MS_MAX
-from kvservice.http.api.errors import failure_of
+from kvservice.http.api.errors import HttpError, failure_of
 from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
+
+DEPTH_MAX: Final = 256
+"""The nesting of JSON arrays in a reply. Only a script can reach it, and it keeps recursion below Python's limit."""
 
 
 class Strict(Struct, forbid_unknown_fields=True):
@@ -73,8 +76,11 @@ def number_to_json(number: float) -> float | str:
     return float(number) if isfinite(number) else str(number)
 
 
-def reply_to_json(reply: Reply) -> object:
-    """Convert a reply to JSON data. A map becomes a list of pairs, because its keys may be binary."""
+def reply_to_json(reply: Reply, depth: int = 0) -> object:
+    """Convert a reply to JSON data. A map becomes a list of pairs, because its keys may be binary. Raises HttpError."""
+    if depth > DEPTH_MAX:
+        text = f"The command ran, but its reply is nested more than {DEPTH_MAX} levels deep."
+        raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
     match reply:
         case bytes():
             return to_json(reply)
@@ -89,7 +95,7 @@ def reply_to_json(reply: Reply) -> object:
         case ErrorReply():
             return failure_of(reply.cause)
         case dict():
-            return [[reply_to_json(key), reply_to_json(value)] for key, value in reply.items()]
+            return [[reply_to_json(key, depth + 2), reply_to_json(value, depth + 2)] for key, value in reply.items()]
         case MapReply() | PairsReply():
-            return reply_to_json(reply.pairs())
-    return [reply_to_json(element) for element in reply]
+            return reply_to_json(reply.pairs(), depth)
+    return [reply_to_json(element, depth + 1) for element in reply]

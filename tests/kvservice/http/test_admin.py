@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry, Counter
 from kvservice.http import admin
 from kvservice.http.admin import CONNECTIONS_MAX, SAMPLES_A_SLICE, AdminPlane
 from kvservice.settings.values import HostPort
+from tests.kvservice.grpc.local_node import until
 
 
 class Health:
@@ -140,3 +141,42 @@ async def test_a_connection_that_never_ends_its_request_is_closed(
     with contextlib.suppress(ConnectionResetError):
         assert await asyncio.wait_for(reader.read(), 10) == b""
     writer.close()
+
+
+async def probe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, sent: bytes = b"") -> None:
+    writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n".removeprefix(sent))
+    await asyncio.wait_for(reader.readuntil(b'{"live":true}'), 10)
+
+
+async def test_an_idle_connection_stays_open_for_longer_than_a_proxy_keeps_it(
+    plane: AdminPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, writer = await asyncio.open_connection(*plane.address[:2])
+    await probe(reader, writer)
+    [caller] = plane._server.server_state.connections
+    assert caller.timeout_keep_alive > 600
+    # As if it had been idle for ten minutes. The check that closes the silent connection has then seen it too.
+    caller.since_s -= 600
+    monkeypatch.setattr(admin, "CALL_SECONDS", 0.0)
+    silent_reader, silent = await asyncio.open_connection(*plane.address[:2])
+    with contextlib.suppress(ConnectionResetError):
+        assert await asyncio.wait_for(silent_reader.read(), 10) == b""
+    monkeypatch.undo()
+    idle_since_s = caller.since_s
+    writer.write(b"GET")
+    await until(lambda: not caller.is_idle)
+    assert caller.since_s > idle_since_s + 600, "the next request has its full time"
+    await probe(reader, writer, b"GET")
+    writer.close()
+    silent.close()
+
+
+async def test_idle_connections_are_evicted_before_one_with_a_request(plane: AdminPlane) -> None:
+    callers = [await asyncio.open_connection(*plane.address[:2])]
+    callers[0][1].write(b"GET")
+    for _ in range(CONNECTIONS_MAX + 5):
+        callers.append(await asyncio.open_connection(*plane.address[:2]))
+        await probe(*callers[-1])
+    await probe(*callers[0], b"GET")
+    for _, writer in callers:
+        writer.close()

@@ -15,6 +15,7 @@ from kvservice.node.acl.users import FAILURES_FREE, Rights
 from kvservice.node.commands.registry import TABLE
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.users import UserTable
+from tests.harness.process import ROOT
 from tests.kvservice.http.api.calling import command, refusal, url_of
 
 JSON = {"content-type": "application/json"}
@@ -69,6 +70,21 @@ def test_the_own_origin_is_served(http, node):
 def test_what_a_form_can_send_is_refused(http, kind):
     for path in ("/v1/command", "/v1/snapshots"):
         assert refusal(http.post(path, content="{}", headers={"content-type": kind})) == (415, "NOT_JSON")
+
+
+def test_the_manual_has_the_limit_of_a_body():
+    assert f"body can have up to {BODY_BYTES_MAX / 2**20:g} MiB" in (ROOT / "docs" / "http.md").read_text()
+
+
+@pytest.mark.parametrize(("table", "depth_max"), [("{t}", 256), ("{map={k=t}}", 128)])
+def test_a_reply_that_is_nested_too_deeply_is_refused(http, table, depth_max):
+    def nested(depth):
+        script = f"local t = 1 for _ = 1, {depth} do t = {table} end return t"
+        return http.post("/v1/command", json={"command": ["EVAL", script, 0]})
+
+    assert nested(depth_max).status_code == 200
+    for depth in (depth_max + 1, 900):
+        assert refusal(nested(depth), "unknown") == (400, "REPLY_TOO_LARGE")
 
 
 def test_a_body_past_the_limit_is_refused_announced_or_not(http, node):

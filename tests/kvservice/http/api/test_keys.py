@@ -106,6 +106,10 @@ def test_databases_are_kept_apart(http, resp):
         ("key=k", '{"value": {"base64": "?"}}', "base64"),
         ("key=k", '{"value": "\\udc00"}', "surrogate"),
         ("key=k", b'{"value": "\xff"}', "utf-8"),
+        ("key=k", '{"value": {"name": "x"}}', '`value` is a string or {"base64": "…"}; send a number or a document as'),
+        ("key=k", '{"value": 5}', "`value` is a string or"),
+        ("key=k", '{"value": "v"}'.encode("utf-16"), "encoded in utf-16; send it as utf-8"),
+        ("key=k", '{"value": "v"}'.encode("utf-16-le"), "encoded in utf-16; send it as utf-8"),
         ("key=k", "{value: 1}", "malformed"),
     ],
 )
@@ -114,6 +118,18 @@ def test_a_wrong_request_is_told_what_is_wrong(http, resp, query, body, named):
     assert refusal(answer) == (400, "ERR")
     assert named in answer.json()["error"]["message"].lower()
     assert resp.dbsize() == 0
+
+
+@pytest.mark.parametrize(
+    ("body", "named"),
+    [
+        ({"commands": [["SET", "k", {"name": "x"}]]}, "`commands[0][2]` is a string, a number or"),
+        ({"commands": [], "compare": [{"key": "k", "value": [1]}]}, "`compare[0].value` is a string or"),
+        ({"commands": [], "compare": [{"key": "k", "valeu": "v"}]}, "unknown field `valeu`"),
+    ],
+)
+def test_a_document_in_the_place_of_bytes_is_explained_wherever_it_is(http, body, named):
+    assert named in http.post("/v1/transaction", json=body).json()["error"]["message"]
 
 
 def test_a_body_saved_by_a_windows_editor_is_read(http, resp):
