@@ -1,13 +1,15 @@
 """`redan dev`: runs a local cluster for experiments until Ctrl-C.
 
 Guarantees: the exit code is 0 after Ctrl-C, SIGTERM or SIGHUP, 1 if all nodes have exited on their own, and 2 for
-    invalid settings. A node that exits is reported with the last lines of its log. It is not restarted, so that the
-    user can see how the others react. Without --dir, the data is in a temporary directory that is removed on exit.
+    invalid settings. A node that exits is reported, with the last lines of its log if it has failed. It is restarted
+    only on SIGUSR1, so that the user can see how the others react. Without --dir, the data is in a temporary directory
+    that is removed on exit.
 Leaves to the caller: managing the processes (cli/local_cluster).
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import tempfile
@@ -44,9 +46,11 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
         stop_signals.append(signal.SIGHUP)
     for number in stop_signals:
         signal.signal(number, lambda _number, _frame: stopping.set())
+    restarting = threading.Event()
+    signal.signal(signal.SIGUSR1, lambda _number, _frame: restarting.set())
     try:
         cluster.start(arguments)
-        return _watch(cluster, stopping, is_kept=directory is not None)
+        return _watch(cluster, stopping, restarting, is_kept=directory is not None)
     finally:
         _say("stopping")
         cluster.stop()
@@ -54,7 +58,7 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
             shutil.rmtree(cluster_dir, ignore_errors=True)
 
 
-def _watch(cluster: LocalCluster, stopping: threading.Event, *, is_kept: bool) -> int:
+def _watch(cluster: LocalCluster, stopping: threading.Event, restarting: threading.Event, *, is_kept: bool) -> int:
     """Report when the cluster is ready and when a node exits, until all have exited or a signal arrives."""
     count = len(cluster.nodes)
     _say(f"{count} node{'s' * (count > 1)}, data in {cluster.directory}{'' if is_kept else ' (removed at the end)'}")
@@ -64,9 +68,15 @@ def _watch(cluster: LocalCluster, stopping: threading.Event, *, is_kept: bool) -
     while running and not stopping.wait(POLL_SECONDS):
         for node in [node for node in running if node.exit_code() is not None]:
             running.remove(node)
-            _say(f"{node.name} has ended with exit code {node.exit_code()}; {node.log_path} ends with")
-            for line in node.last_lines():
-                _say(f"  {line}")
+            _report_exit(node)
+            if running and is_announced:
+                _say(f"to start it again: kill -USR1 {os.getpid()}")
+        if restarting.is_set():
+            restarting.clear()
+            for node in [node for node in cluster.nodes if node not in running]:
+                node.start_again()
+                running.append(node)
+                _say(f"{node.name} has started again with pid {node.pid}")
         if not is_announced and running and all(node.is_ready() for node in running):
             is_announced = True
             _print_addresses(cluster)
@@ -77,6 +87,16 @@ def _watch(cluster: LocalCluster, stopping: threading.Event, *, is_kept: bool) -
         return EXIT_CLEAN
     codes = {node.exit_code() for node in cluster.nodes}
     return EXIT_USAGE if codes == {EXIT_USAGE} else EXIT_FAILURE
+
+
+def _report_exit(node: LocalNode) -> None:
+    code = node.exit_code()
+    if code in (EXIT_CLEAN, -signal.SIGKILL):  # the log says nothing about the cause
+        _say(f"{node.name} {'has stopped' if code == EXIT_CLEAN else 'was killed'}; its log is {node.log_path}")
+        return
+    _say(f"{node.name} has ended with exit code {code}; {node.log_path} ends with")
+    for line in node.last_lines():
+        _say(f"  {line}")
 
 
 def _print_addresses(cluster: LocalCluster) -> None:

@@ -1,7 +1,7 @@
 """Runs a cluster of ``redan serve`` processes on this machine, and chooses their ports.
 
 Guarantees: all started processes have exited when ``stop`` returns; they get SIGTERM, then SIGKILL after STOP_SECONDS.
-    Nothing is restarted. A reused directory gets the same ports again, because the members have stored them.
+    Nothing restarts by itself. A reused directory gets the same ports, because the members have stored them.
 Leaves to the caller: printing, and signal handling (cli/dev).
 Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log.
 """
@@ -44,6 +44,7 @@ class LocalNode:
         self.directory = directory
         self.ports = ports
         self._process: subprocess.Popen[bytes] | None = None
+        self._arguments: Sequence[str] = ()
 
     @property
     def log_path(self) -> Path:
@@ -57,6 +58,7 @@ class LocalNode:
 
     def start(self, arguments: Sequence[str]) -> None:
         """Start the process in its own session, so that Ctrl-C in the terminal does not reach it."""
+        self._arguments = arguments
         self.directory.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, "-m", "kvservice", "serve", "--name", self.name]
         command += ["--data-dir", str(self.directory / "data")]
@@ -66,6 +68,10 @@ class LocalNode:
             self._process = subprocess.Popen(
                 [*command, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
+
+    def start_again(self) -> None:
+        """Start a node that has exited, with the same flags and data."""
+        self.start(self._arguments)
 
     def exit_code(self) -> int | None:
         """Return the exit code, or None while the process runs."""
@@ -83,10 +89,11 @@ class LocalNode:
             connection.close()
 
     def last_lines(self) -> list[str]:
-        """Return the last lines of the node's log."""
+        """Return the last lines of the node's log, as text."""
         with self.log_path.open("rb") as log:
             log.seek(max(0, log.seek(0, 2) - LOG_TAIL_BYTES))
-            return log.read().decode(errors="replace").splitlines()[-5:]
+            lines = log.read().decode(errors="replace").splitlines()[-5:]
+        return [_as_text(line) for line in lines]
 
     def ask_to_stop(self) -> None:
         """Send SIGTERM."""
@@ -128,6 +135,17 @@ class LocalCluster:
         deadline = monotonic() + STOP_SECONDS
         for node in self.nodes:
             node.wait(deadline)
+
+
+def _as_text(line: str) -> str:
+    """Return a JSON log message as its level, event and other fields, and any other line unchanged."""
+    try:
+        fields = json.loads(line)
+        words = [fields.pop("level"), fields.pop("event")]
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return line
+    words += [f"{name}={value}" for name, value in fields.items() if name not in ("timestamp", "node", "component")]
+    return " ".join(words)
 
 
 def _ports_of_all(directory: Path, count: int | None) -> dict[str, dict[str, int]]:

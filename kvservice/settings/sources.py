@@ -243,6 +243,8 @@ def _normalize(setting: Setting, given: Given) -> tuple[object, str]:
     text = bare(given.value)
     if not setting.secret:
         return unquoted(text), ""
+    if not text:  # as from a template or a shell variable that was not filled in
+        return text, "the value is empty, so this secret is not required; leave the setting out if that is intended"
     return text, "" if unquoted(text) == text else "the quotes around the value are a part of the secret"
 
 

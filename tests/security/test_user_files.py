@@ -56,6 +56,8 @@ def test_a_file_means_the_same_however_it_was_saved(aclfile, text):
         (b"a on >hunter2", ":1: the line should start with the word user"),
         (b"user a\nuser a", ":2: Duplicate user 'a'"),
         (b"user a (+get >hunter2", ":1: Unmatched parenthesis"),
+        (b"user a on >hunter2 ~* +@all # admin", ":1: a comment needs a line of its own"),
+        (b"user a on #hunter2 (old", ":1: a comment needs a line of its own"),
         (b"user a +nothing", ":1: rule 1: Unknown command"),
         ("user a >hunter2".encode("utf-16"), "UTF-16"),
     ],

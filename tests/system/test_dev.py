@@ -10,12 +10,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import redis
 
+from tests.harness.backups import until
 from tests.harness.process import POLL_S, ROOT
 
 WAIT_S: Final = 90.0
@@ -71,6 +72,13 @@ def is_alive(pid: int) -> bool:
     return True
 
 
+def greeting_of(client: redis.Redis) -> object:
+    """Return the greeting, or None while the node does not serve."""
+    with suppress(redis.RedisError):
+        return client.get("greeting")
+    return None
+
+
 def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: Path) -> None:
     place = tmp_path / "kept"
     with dev(tmp_path, "--nodes", "3", "--dir", str(place)) as cluster:
@@ -92,12 +100,21 @@ def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: P
         assert json.loads(shown.stdout)
 
         os.kill(int(nodes[0][1]), signal.SIGKILL)
-        cluster.wait_for(f"n1 has ended with exit code -9; {place}/n1/node.log ends with")
+        restart = f"kill -USR1 {cluster.process.pid}"
+        cluster.wait_for(f"n1 was killed; its log is {place}/n1/node.log\nto start it again: {restart}\n")
         with redis.Redis(port=int(nodes[1][3]), decode_responses=True, socket_timeout=WAIT_S) as client:
             assert client.get("greeting") == "hello"
 
+        subprocess.run(restart, shell=True, check=True)
+        new_pid = int(cluster.wait_for("n1 has started again with pid ").split()[-1])
+        with redis.Redis(port=int(nodes[0][3]), decode_responses=True, socket_timeout=WAIT_S) as client:
+            assert until(lambda: greeting_of(client), cluster.said) == "hello"
+        os.kill(int(nodes[2][1]), signal.SIGALRM)  # ends it like a crash, but without a core file
+        assert '{"' not in cluster.wait_for(f"n3 has ended with exit code -14; {place}/n3/node.log ends with\n  ")
+
         assert cluster.interrupt() == 0
         assert cluster.said().endswith("stopping\n")
+        assert not is_alive(new_pid)
         assert not any(is_alive(int(pid)) for _, pid, *_ in nodes)
 
     with dev(tmp_path, "--nodes", "3", "--dir", str(place)) as again:

@@ -11,10 +11,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grpc
 import pytest
 import redis
+from google.protobuf import text_format
 from redis.exceptions import NoPermissionError
 
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.certificates import authority, certificate
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
@@ -22,6 +25,7 @@ README = ROOT / "README.md"
 FIRST = "## Start one node\n"
 CONVERSATION = re.compile(r"^\$ redis-cli (.+)\n(.+)$", re.MULTILINE)
 BUF_CURL = re.compile(r"^\$ buf (curl .+)$", re.MULTILINE)
+GRPCURL = re.compile(r"^\$ grpcurl -plaintext -format text -d '(.+)' \S+ redan.kv.v1.KVService/(\w+)$", re.MULTILINE)
 SHOWN_ADDRESS = "127.0.0.1:7400"
 WITHOUT_REDIS_CLI = re.compile(r"`\.venv/bin/redan (ctl [^`]+)`")
 
@@ -77,6 +81,15 @@ def test_the_calls_that_the_page_of_grpc_shows_go_in_a_shell(tmp_path: Path) -> 
     assert set_["applied"]
     assert f'`"value": "{get["value"]}"`' in page
     assert scan["entries"] == [{"key": "Y2l0eQ==", "value": get["value"]}]
+
+
+def test_the_requests_that_the_page_of_grpc_shows_for_grpcurl_take_plain_text(tmp_path: Path) -> None:
+    page = (ROOT / "docs" / "grpc.md").read_text(encoding="utf-8")
+    with NodeProcess(tmp_path) as node, grpc.insecure_channel("{}:{}".format(*node.addresses["grpc"])) as channel:
+        for text, method in GRPCURL.findall(page):
+            request = text_format.Parse(text, getattr(kv_pb2, f"{method}Request")())
+            response = getattr(kv_pb2_grpc.KVServiceStub(channel), method)(request, timeout=TIMEOUT_S)
+        assert response.value == node.client().get("city") == b"Riga"
 
 
 @needs("curl")

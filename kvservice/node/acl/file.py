@@ -22,6 +22,7 @@ from kvservice.state_machine.tables.users import Rules
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of a Kubernetes Secret; enough for some 5,000 users."""
 
+_HASH_RULE_BYTES: Final = len("#") + 64
 _SAVED: Final = re.compile(rb"(?:on|off)(?: nopass)? (?:skip-)?sanitize-payload(?: [^ <>][^ ]*)+")
 """Rules as ACL SAVE writes them."""
 _MISREAD: Final = re.compile(rb"~\* [~%]|\) (?:[~%&]|resetchannels |[+-]@all).*\)$")
@@ -70,6 +71,8 @@ def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> b
 
 
 def _user_of(table: CommandTable, words: list[bytes]) -> User:
+    if any(word.startswith(b"#") and len(word) != _HASH_RULE_BYTES for word in words):
+        raise BadRule("a comment needs a line of its own; among rules, # begins a password hash of 64 characters")
     try:
         rules = joined(words)
     except RequestError:

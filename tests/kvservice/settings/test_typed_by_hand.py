@@ -101,6 +101,14 @@ def test_quotes_are_taken_off_every_value_but_a_secret() -> None:
     assert loaded.notes == ("REDAN_REQUIREPASS: the quotes around the value are a part of the secret",)
 
 
+@pytest.mark.parametrize("variable", ["REDAN_REQUIREPASS", "REDAN_CLUSTER_SECRET"])
+def test_a_secret_that_was_not_filled_in_gets_a_warning(home: Path, variable: str) -> None:
+    (home / ".env").write_text(f"{variable}=\n")
+    for loaded in (load_config({}, {variable: " "}), load_config({}, {}, home / ".env")):
+        [note] = loaded.notes
+        assert f"{variable}: the value is empty" in note
+
+
 VARIABLES = """\
 REDAN_REQUIREPASS='pa$$ #word' # the first line
 # A comment
