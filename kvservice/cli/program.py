@@ -116,12 +116,15 @@ def recover(
     directory: DataDirectory,
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="Name of the node.", show_default=False)],
     yes: Annotated[bool, typer.Option("--yes", help="Perform the recovery; otherwise only describe it.")] = False,
+    at: Annotated[
+        str, typer.Option("--at", metavar="POINT", help="Refuse unless the directory is at this recovery point.")
+    ] = "",
 ) -> None:
     """Turn a stopped node into a single-node cluster after the majority is permanently lost. Writes may be lost."""
     from kvservice.cli.recover import recover_command
 
     _require_directory(directory)
-    raise typer.Exit(recover_command(directory, name, is_confirmed=yes))
+    raise typer.Exit(recover_command(directory, name, is_confirmed=yes, point=at))
 
 
 @app.command(epilog=examples("redan simulate --seed 7", "redan simulate --seed 1000 --runs 100"))

@@ -5,7 +5,8 @@ Order: lock the directory, check the log and snapshots, and print what was found
 
 Guarantees: nothing changes without ``--yes`` or if anything is damaged, except that a torn tail is truncated, as at any
     start. The node's whole log is kept, including entries not known to be committed. The new cluster id keeps the lost
-    members out if they come back.
+    members out if they come back. With ``--at``, nothing changes unless the directory is still at that recovery point,
+    so a script can safely repeat the command.
 Leaves to the caller: making sure that the other members are gone. Acknowledged writes that never reached this node are
     lost.
 """
@@ -19,7 +20,7 @@ from typing import Final, NamedTuple
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
 from kvservice.cluster import cluster_meta as meta_format
-from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.cluster_meta import ClusterMeta, recovery_point
 from kvservice.settings.printable import printable
 from persistence.data_dir import SALT_BYTES, DataDir, read_meta
 from persistence.disk import RealDisk
@@ -45,7 +46,7 @@ class Found(NamedTuple):
     members: Configuration
 
 
-def recover_command(path: Path, name: str, *, is_confirmed: bool) -> int:
+def recover_command(path: Path, name: str, *, is_confirmed: bool, point: str = "") -> int:
     """Run the command; return its exit code."""
     disk = RealDisk()
     try:
@@ -57,13 +58,13 @@ def recover_command(path: Path, name: str, *, is_confirmed: bool) -> int:
             complain(f"{path} belongs to the node {meta.identity.decode(errors='replace')}")
             return EXIT_USAGE
         with DataDir.open(path, disk, identity=meta.identity, make_salt=lambda: meta.salt) as directory:
-            return _recover(directory, disk, name, is_confirmed=is_confirmed)
+            return _recover(directory, disk, name, point, is_confirmed=is_confirmed)
     except StorageError as error:
         complain(error)
         return EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY
 
 
-def _recover(directory: DataDir, disk: RealDisk, name: str, *, is_confirmed: bool) -> int:
+def _recover(directory: DataDir, disk: RealDisk, name: str, point: str, *, is_confirmed: bool) -> int:
     try:
         cluster_meta = meta_format.decode(directory.cluster_meta)
     except ValueError as error:
@@ -73,6 +74,9 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, *, is_confirmed: boo
     is_done = False
     try:
         _describe(found, cluster_meta, name)
+        if point and not _is_at(point, found, cluster_meta, name):
+            complain(f"nothing was changed: the directory is not at the recovery point {point}")
+            return EXIT_USAGE
         if not is_confirmed:
             complain("nothing was changed; add --yes to do it")
             return EXIT_USAGE
@@ -112,10 +116,22 @@ def _read(directory: DataDir, disk: RealDisk, cluster_meta: ClusterMeta) -> Foun
     return Found(wal, storage, end, index, max(stamp_ms, end.last_stamp_ms), members)
 
 
+def _is_at(point: str, found: Found, cluster_meta: ClusterMeta, name: str) -> bool:
+    """Return whether the log ends at a recovery point, apart from what interrupted recoveries have appended."""
+    index = found.end.last_index
+    for entry in reversed(found.end.configurations):
+        if point == recovery_point(name, cluster_meta.cluster_id, index):
+            break
+        if entry.index == index and membership.decode(entry.payload).members == (name,):
+            index -= 1
+    return point == recovery_point(name, cluster_meta.cluster_id, index)
+
+
 def _describe(found: Found, cluster_meta: ClusterMeta, name: str) -> None:
     end = found.end
     print(printable(f"cluster {cluster_meta.cluster_id}, members {', '.join(found.members.members)}; this is {name}"))
     print(f"snapshot of entry {found.snapshot_index}, log up to entry {end.last_index} of term {end.last_term}")
+    print(printable(f"recovery point {recovery_point(name, cluster_meta.cluster_id, end.last_index)}"))
     uncertain = end.last_index - end.commit_index
     if uncertain:
         print(

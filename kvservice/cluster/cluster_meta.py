@@ -41,6 +41,11 @@ _Fields = tuple[int, str, bytes, int, dict[str, str], bool, int, bytes]
 _DECODER = msgspec.msgpack.Decoder(_Fields)
 
 
+def recovery_point(name: str, cluster_id: str, last_index: int) -> str:
+    """Return the text that identifies one member's log. Every election and every recovery makes it outdated."""
+    return f"{name}:{cluster_id}:{last_index}"
+
+
 def encode(cluster_meta: ClusterMeta) -> bytes:
     """Serialize cluster metadata."""
     cluster_id, configuration, index, founders, is_quarantined, term, latest = cluster_meta

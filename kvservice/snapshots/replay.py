@@ -165,14 +165,15 @@ def new_raft(
 async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
     """Apply the log entries after the snapshot, as far as they are known to be committed.
 
-    On a sole voter that is the whole log, and this returns once the node is leader and has applied it. Returns early if
-    the node is stopped. Raises StorageError.
+    On a sole voter that is the whole log, and this returns once the node is leader and has applied it. A sole voter in
+    quarantine can never be elected, so it waits for nothing. Returns early if the node is stopped. Raises StorageError.
     """
     total = node.replay_remaining
     if total:
         log.info(Event.REPLAY_STARTED, entries=total)
     started = shown = scheduler.now()
-    while not node.is_replayed or (node.raft.is_sole_voter and not node.reads_at_once):
+    raft = node.raft
+    while not node.is_replayed or (raft.is_sole_voter and not raft.is_quarantined and not node.reads_at_once):
         deadline = scheduler.now() + SLICE_SECONDS
         node.replay_some(lambda: scheduler.now() > deadline)  # noqa: B023 - called before the loop goes on
         now = scheduler.now()

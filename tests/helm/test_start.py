@@ -74,8 +74,7 @@ def test_pods_found_a_cluster_are_scaled_and_lose_a_volume(tmp_path: Path) -> No
         # B: two more, of which nobody has heard, in a cluster that has only three members.
         pods.scale(5)
         pods.wait_until_ready()
-        for ordinal in (3, 4):
-            assert "voter" in ctl(pods, "promote", f"keys-redan-{ordinal}")
+        assert "learner" not in ctl(pods, "members")
         assert pods.pods[4].client().get("kept") == b"yes"
 
         # A: one goes in order, and its container comes back with its volume.

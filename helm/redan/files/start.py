@@ -1,15 +1,19 @@
-"""Entry point of a pod: finds out how its node comes into the cluster, then runs `redan serve`.
+"""Entry point of a pod: finds out how its node enters the cluster, then runs `redan serve`.
 
-Cases, by what the node's own directory and the other nodes say; nobody asks whether this is an install or an upgrade:
+The cases depend on the node's directory and on the other nodes, not on whether this is an install or an upgrade:
 
-A. there is a log: the node comes back. The flags below are given all the same: they matter if its META is damaged;
-B. a node answers that is in a cluster without this one: this one came with a larger number of replicas, and joins;
-C. the ordinal is beyond the number of replicas, because the file of that number is older than the pod: it joins too;
-D. else: the nodes found a cluster together, or this one lost its disk. `redan serve` tells these two apart.
+A. There is a log: the node restarts. It gets the flags below anyway, in case its META is damaged. A node that was
+   removed stays out until the chart's hook adds it again, so a restart cannot undo a removal.
+B. Another node is in a cluster that lacks this one: this one joins.
+C. The ordinal is beyond the number of replicas, as after `kubectl scale`: this one joins too.
+D. Otherwise the nodes found a cluster together, or this one is a member with an empty volume. `redan serve` decides.
 
-Guarantees: nothing is written, and nothing decided that `redan serve` does not check again. SIGTERM ends the process at
-    any time: the first process of a container loses a signal for which it has no handler. A wrong guess ends with exit
-    code 2, and the container asks anew.
+Before that, `recover.from` may name a recovery point: a pod, a cluster id and the index of that pod's last log entry.
+That pod becomes a new cluster, if its log still ends there. The other pods wait for this, move their data aside and
+join. The value has no effect on a later cluster, which has another id, or once the old cluster has had a leader again.
+
+Guarantees: no data is deleted, and only a recovery changes a volume. SIGTERM ends the process at any time, although it
+    is the first process of a container. A wrong guess ends with exit code 2, and the restarted container asks again.
 Leaves to the caller: all other settings, as REDAN_… variables and in the file that REDAN_CONFIG names. User and TLS
     for asking the others come as REDANCTL_… variables.
 """
@@ -26,13 +30,17 @@ import argparse
 import json
 import os
 import subprocess
-from collections.abc import Collection
+import time
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
+from typing import Any
 
 PEER_PORT = 7401
 GRPC_PORT = 7400
 ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
+RECOVERY_SECONDS_MAX = 120  # for a pod to stop, restart and load its data, and for DNS to forget its old address
+ASIDE = "before-recovery-"
 
 
 def others_of(name: str, replicas: int) -> list[str]:
@@ -59,24 +67,93 @@ def has_log(directory: Path) -> bool:
     return wal.is_dir() and any(wal.iterdir())
 
 
-def members_by(others: Collection[str], domain: str, port: int, password_file: str) -> set[str] | None:
-    """Return the members of the cluster that the others are in, None if none of them says that it is in one."""
-    if not others:
+def say(text: str) -> None:
+    """Write a line to the pod's log."""
+    print(f"start: {text}", file=sys.stderr, flush=True)
+
+
+def ask(what: str, pods: Sequence[str], domain: str, port: int) -> Any:
+    """Return the output of `redan ctl WHAT` from the first of these pods that answers; None if none does."""
+    if not pods:
         return None
-    command = ["redan", "ctl", "members", "--output", "json", "--timeout", str(ASK_SECONDS)]
-    for other in others:
-        command += ["--endpoint", f"{other}.{domain}:{port}"]
-    if password_file:
+    command = ["redan", "ctl", what, "--output", "json", "--timeout", str(ASK_SECONDS)]
+    for pod in pods:
+        command += ["--endpoint", f"{pod}.{domain}:{port}"]
+    if password_file := os.environ.get("REDAN_REQUIREPASS_FILE"):
         command += ["--password-file", password_file]
     try:
-        answer = subprocess.run(command, capture_output=True, text=True, timeout=ASK_SECONDS_MAX, check=True)
-    except subprocess.CalledProcessError as error:
-        print(f"start: nobody knows of a cluster yet: {error.stderr.strip()}", file=sys.stderr)
-        return None
+        # The exit code of `status` also reports problems of the cluster, so only the output counts.
+        answer = subprocess.run(command, capture_output=True, text=True, timeout=ASK_SECONDS_MAX, check=False)
     except subprocess.TimeoutExpired:
-        print(f"start: nobody said in {ASK_SECONDS_MAX} s whether there is a cluster", file=sys.stderr)
+        say(f"no other node answered in {ASK_SECONDS_MAX} s")
         return None
-    return {member["name"] for member in json.loads(answer.stdout)}
+    if not answer.stdout:
+        say(f"no other node knows of a cluster yet: {answer.stderr.strip()}")
+        return None
+    return json.loads(answer.stdout)
+
+
+def cluster_of(directory: Path) -> str:
+    """Return the id of the cluster that a directory belongs to; "" if there is none, or META is unreadable."""
+    from kvservice.cluster.cluster_meta import decode
+    from persistence.data_dir import read_meta
+    from persistence.disk import RealDisk
+    from persistence.errors import StorageError
+
+    try:
+        meta = read_meta(directory, RealDisk())
+        return decode(meta.cluster_meta).cluster_id if meta is not None else ""
+    except (StorageError, ValueError):
+        return ""
+
+
+def move_aside(directory: Path, cluster: str) -> None:
+    """Move a node's data into a folder of its volume. META goes last, so that the next start completes a move."""
+    target = directory / f"{ASIDE}{cluster}"
+    target.mkdir(exist_ok=True)
+    data = [path for path in directory.iterdir() if not path.name.startswith((ASIDE, "lost+found", "META"))]
+    for paths in (data, list(directory.glob("META*"))):
+        for path in paths:
+            # A node that ran after an interrupted move may have created the same name again.
+            is_taken = (target / path.name).exists()
+            path.rename(target / (f"{path.name}.{time.time_ns()}" if is_taken else path.name))
+        for folder in (target, directory):
+            handle = os.open(folder, os.O_RDONLY)
+            os.fsync(handle)
+            os.close(handle)
+    say(f"moved the data of the cluster {cluster} to {target}; delete it when you no longer need it")
+
+
+def recover(point: str, name: str, directory: Path, status_of: Callable[[str], Any]) -> Any:
+    """Do this pod's part of a recovery. Return the new cluster's members if this pod is to join it, otherwise None.
+
+    `status_of(pod)` returns the status of the cluster, from that pod if it answers and else from another.
+    """
+    source, cluster, index = point.split(":")
+    own = cluster_of(directory)
+    if own not in (cluster, "") or (name == source and not own):
+        say(f"recover.from is ignored: this volume does not belong to the cluster {cluster}")
+        return None
+    deadline = time.monotonic() + RECOVERY_SECONDS_MAX
+    while time.monotonic() < deadline:
+        status = status_of(source) or {"cluster_id": cluster, "leader": "", "nodes": []}
+        is_old = status["cluster_id"] == cluster
+        if status["leader"] and not is_old:
+            if own:
+                move_aside(directory, cluster)
+            return status["nodes"]
+        is_ahead = is_old and any(node.get("last_index", 0) > int(index) for node in status["nodes"])
+        if status["leader"] or is_ahead:
+            say(f"recover.from is ignored: the cluster {cluster} has a leader, or entries after {index}")
+            return None
+        if name == source:
+            # If this refuses, it says why, and the node starts as the member that it was.
+            subprocess.run(["redan", "recover", str(directory), "--name", name, "--at", point, "--yes"], check=False)
+            return None
+        say(f"waiting for {source} to recover the cluster")
+        time.sleep(1)
+    say(f"recover.from is ignored: {source} has not recovered the cluster. Once it has, delete this pod")
+    return None
 
 
 def main() -> None:
@@ -88,15 +165,27 @@ def main() -> None:
     arguments = parser.parse_args()
     name = os.environ["REDAN_NAME"]
     replicas = int(arguments.replicas_file.read_text(encoding="ascii"))
-    members = None
-    if not has_log(Path(os.environ["REDAN_DATA_DIR"])):
-        password_file = os.environ.get("REDAN_REQUIREPASS_FILE", "")
-        members = members_by(others_of(name, replicas), arguments.domain, arguments.grpc_port, password_file)
-    command = ["redan", "serve", *flags(name, replicas, arguments.domain, members)]
-    print(f"start: {' '.join(command)}", file=sys.stderr, flush=True)
-    # A program that took the place of this one would begin without a handler for SIGTERM.
-    from kvservice.__main__ import main as redan
+    directory, others = Path(os.environ["REDAN_DATA_DIR"]), others_of(name, replicas)
 
+    def status_of(first: str) -> Any:
+        return ask("status", sorted(others, key=lambda pod: pod != first), arguments.domain, arguments.grpc_port)
+
+    # The node runs in this process, because a new program would begin without a handler for SIGTERM.
+    from kvservice.__main__ import main as redan
+    from kvservice.settings.config import SETTINGS
+
+    # A release may keep the image of an earlier version, which has neither this setting nor recovery points.
+    is_current = "promote_learners" in SETTINGS
+    rows = None
+    if is_current and (point_file := arguments.replicas_file.with_name("recover")).exists():
+        rows = recover(point_file.read_text(encoding="ascii"), name, directory, status_of)
+    if rows is None and not has_log(directory):
+        rows = ask("members", others, arguments.domain, arguments.grpc_port)
+    members = None if rows is None else {row["name"] for row in rows}
+    command = ["redan", "serve", *flags(name, replicas, arguments.domain, members)]
+    if is_current:
+        command += ["--promote-learners", "yes"]
+    say(" ".join(command))
     sys.argv = command
     sys.exit(redan())
 

@@ -8,6 +8,12 @@ metadata:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 data:
   replicas: {{ .Values.replicaCount | quote }}
+  {{- with (.Values.recover | default dict).from }}
+  {{- if not $.Values.persistence.enabled }}
+  {{- fail "recover.from needs persistence.enabled: the data would go with the pod" }}
+  {{- end }}
+  recover: {{ . | quote }}
+  {{- end }}
 {{- /* Pods of earlier chart versions read their settings from this ConfigMap. It stays as it is until they are gone. */}}
 {{- $name := printf "%s-settings" (include "redan.fullname" .) }}
 {{- $old := include "redan.installedObject" (list . "v1" "ConfigMap" $name) | fromYaml }}
