@@ -271,6 +271,11 @@ class Node:
         return self.raft.log.last_index
 
     @property
+    def last_term(self) -> int:
+        """Term of the last entry of the log."""
+        return self.raft.log.last_term
+
+    @property
     def commit_index(self) -> int:
         """Index of the last committed entry."""
         return self.raft.log.committed

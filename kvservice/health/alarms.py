@@ -12,8 +12,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from kvservice.cluster.cluster_meta import recovery_point
+from kvservice.cluster.readiness import AWAITING_PROMOTION
 from kvservice.health.answers import Alarm, Level
-from kvservice.health.facts import Facts
+from kvservice.health.facts import Facts, MemberFacts
 from kvservice.health.report import Report
 from kvservice.health.speed import slowness_of
 from kvservice.node.info_sample import human_size
@@ -48,6 +50,7 @@ KINDS: Final = {
     "removed": Kind(8, "a-node-is-not-ready", "This node was removed from the cluster."),
     "member_down": Kind(8, "one-node-is-down", "A member is not responding."),
     "member_not_ready": Kind(60, "a-node-is-not-ready", "A member responds, but is not ready for clients."),
+    "learner_waiting": Kind(30, "a-learner-has-no-vote", "A learner has caught up, but is not a voter."),
     "diverged": Kind(0, "divergence", "A member's data differs from the other members'."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
@@ -126,11 +129,29 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
                 commands.append(f"redan ctl remove {name} {facts.ctl_options}")
             alarm = _alarm("member_down", name, f"{name} is not responding", text, *commands)
             yield replace(alarm, since=int(facts.now_s - member.silent_s))
+        elif _is_waiting_learner(member) and facts.leader is not None:
+            yield _learner_waiting(member, facts)
         elif member.not_ready and facts.leader is not None and name not in facts.diverged:
             text = f"It reports: {', '.join(member.not_ready)}. If it makes no progress, check its disk and network."
             yield _alarm("member_not_ready", name, f"{name} is not ready", text, status)
     for name in facts.diverged:
         yield _diverged(name, facts)
+
+
+def _is_waiting_learner(member: MemberFacts) -> bool:
+    return member.is_up and not member.is_voter and member.not_ready in ([], [AWAITING_PROMOTION])
+
+
+def _learner_waiting(member: MemberFacts, facts: Facts) -> Alarm:
+    text = "It has caught up, but does not count toward the majority, so no more nodes may fail than without it. "
+    if not member.not_ready:
+        text += "Promote it, or start it with promote_learners."
+    elif len(facts.voters) == 1:
+        text += "It is promoted together with a second learner, because two voters would tolerate no failure either."
+    else:
+        text += "The leader has not promoted it."
+    promote = f"redan ctl promote {member.name} {facts.ctl_options}"
+    return _alarm("learner_waiting", member.name, f"{member.name} has no vote", text, promote)
 
 
 def _diverged(name: str, facts: Facts) -> Alarm:
@@ -152,14 +173,23 @@ def _no_majority(facts: Facts) -> Alarm:
     gone = [voter.name for voter in facts.voters if not voter.is_up]
     missing = -facts.may_fail
     text = f"{facts.majority} of {len(facts.voters)} nodes are needed. "
-    if len(gone) >= missing:
+    if not facts.has_lost_majority:
         which = " or ".join(gone) if missing == 1 else f"{missing} of {', '.join(gone)}"
         text += f"Start {which}, each on its own machine and with its existing data. Do not delete any data. "
         text += f"If they are already running, {facts.node} cannot reach them."
         commands = _for(facts, START, " ".join(gone))
     else:
-        text += "Too many have lost their data and cannot vote. Reattach their old disks, or recover from one node."
-        commands = ["redan recover --help"]
+        if len(facts.voters) == 1:
+            text = "The only voter has lost its data. Reattach its old disk, or recover from a learner."
+        else:
+            text += "Too many have lost their data and cannot vote. Reattach their old disks, or recover from one node."
+        commands = [] if facts.supervisor == "kubernetes" else ["redan recover --help"]
+    if survivors := facts.survivors:
+        best = survivors[0]
+        point = recovery_point(best, facts.cluster_id, facts.reports[best].last_entry[1])
+        how = "set the chart's recover.from to" if facts.supervisor == "kubernetes" else f"recover from {best}, at"
+        text += f" Of the nodes with data that respond ({', '.join(sorted(survivors))}), {best} has the most."
+        text += f" Only if the other disks are permanently lost, {how} the recovery point {point}"
     return _alarm("no_majority", "", "No majority: writes fail", text, *commands, level="down")
 
 

@@ -54,6 +54,7 @@ class Facts(Struct, frozen=True):
     """When a backup was last reported; None if there never was one."""
     supervisor: Supervisor = ""
     """What has started this node. Advice assumes that the other members are started in the same way."""
+    cluster_id: str = ""
 
     @property
     def can_judge(self) -> bool:
@@ -84,6 +85,21 @@ class Facts(Struct, frozen=True):
         # A voter that is cut off from the leader acknowledges nothing, so it does not count. The result cannot be
         # negative, because a leader without a majority steps down.
         return max(0, sum("no leader" not in voter.not_ready for voter in able) - self.majority)
+
+    @property
+    def has_lost_majority(self) -> bool:
+        """Whether so many voters have lost their data that starting the others would not restore a majority."""
+        return sum("quarantined" not in voter.not_ready for voter in self.voters) < self.majority
+
+    @property
+    def survivors(self) -> list[str]:
+        """The members that report a log while they have no leader, the best one to recover from first."""
+        reports = {name: report for name, report in self.reports.items() if report.last_entry[1]}
+        return sorted(
+            reports,
+            key=lambda name: ("diverged" not in reports[name].not_ready, reports[name].last_entry),
+            reverse=True,
+        )
 
     @property
     def diverged(self) -> list[str]:

@@ -202,6 +202,7 @@ class Vitals:
             usual_ms=self._samples.usual_ms,
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
             supervisor=self._supervisor,
+            cluster_id=self._members.cluster_id,
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:

@@ -28,6 +28,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     role: str = "follower"
     term: int = 0
     not_ready: list[str] = []
+    last_entry: tuple[int, int] = (0, 0)
+    """The term and index of the last log entry. Set only while the node knows no leader."""
     lags: dict[str, int] = {}
     """Set by the leader only: how many entries each reachable member is behind."""
     differs_from: list[str] = []

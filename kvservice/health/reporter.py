@@ -91,6 +91,7 @@ class Reporter:
             role=group.role,
             term=node.consensus.term,
             not_ready=not_ready,
+            last_entry=(node.consensus.last_term, node.consensus.last_index) if "no leader" in not_ready else (0, 0),
             lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
             repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",

@@ -32,6 +32,9 @@ def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
     if facts.may_fail < 0:
         counts = f"{facts.majority + facts.may_fail} of {len(facts.voters)} can vote, {facts.majority} are needed"
         advice = "No acknowledged write is lost if you restart the nodes with their data."
+        if facts.has_lost_majority:
+            who = "The only voter has lost its" if len(facts.voters) == 1 else "Too many voters have lost their"
+            advice = f"{who} data, so a restart does not help."
         return Verdict("down", "Not serving", f"No majority: {counts}.", advice)
     if facts.leader is None:
         if any(alarm.kind == "no_leader" for alarm in alarms):

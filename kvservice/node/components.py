@@ -60,6 +60,10 @@ class ConsensusPort(Protocol):
         """Index of the last entry of the log."""
 
     @property
+    def last_term(self) -> int:
+        """Term of the last entry of the log."""
+
+    @property
     def commit_index(self) -> int:
         """Index of the last committed entry."""
 

@@ -21,6 +21,7 @@ class StartingNode:
     leader_id: str | None = None
     term = 0
     last_index = 0
+    last_term = 0
     hard_state = HardState(0, "")
     commit_index = 0
     applied_index = 0

@@ -52,6 +52,7 @@ class FakeConsensus:
         self.leader_id: str | None = "n1"
         self.term = 3
         self.last_index = 12
+        self.last_term = 1
         self.commit_index = 11
         self.applied_index = 10
         self.bytes_pending = 0

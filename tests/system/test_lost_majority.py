@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
@@ -41,3 +42,37 @@ def _waits_for_a_leader(node: ClusterNode) -> bool:
 def _waits_for_others(node: ClusterNode) -> bool:
     node.read_addresses()
     return "grpc" in node.addresses and {"no leader", "quarantined"} <= set(node.status().not_ready)
+
+
+def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        voter, learner = cluster["n1"], cluster.joining("n2").start()
+        assert voter.client().set("kept", "yes")
+        cluster.until_all_applied()
+        voter.kill()
+        cluster.lose_disk(voter)
+        members = f"n1={voter.peer_address},n2={learner.peer_address}"
+        port = int(voter.peer_address.rpartition(":")[2])
+        voter = cluster.nodes["n1"] = ClusterNode("n1", tmp_path / "n1", port, "--initial-cluster", members)
+        voter.launch()
+        cluster.until(lambda: _waits_for_others(voter), "the voter to finish loading")
+        assert not voter.has_said("replay_progress")
+        for node in (learner, voter):
+            cluster.until(lambda node=node: re.match("The only voter has lost.*point", _alarms(node)), "the alarm")
+            assert node.status().verdict.speed.startswith("The only voter has lost its data")
+        point = _alarms(voter).split()[-1]
+        cluster.kill_all()
+
+        def recover(at: str) -> int:
+            return learner.redan("recover", str(learner.data_dir), "--name", "n2", "--at", at, "--yes")[0]
+
+        meta = (learner.data_dir / "META").read_bytes()
+        assert (recover(f"{point}0"), recover(point)) == (2, 0)
+        # As if it had been killed between writing the log and writing the new cluster id.
+        (learner.data_dir / "META").write_bytes(meta)
+        assert (recover(point), recover(point)) == (0, 2)
+        assert learner.start().client().get("kept") == b"yes"
+
+
+def _alarms(node: ClusterNode) -> str:
+    return " ".join(alarm.text for alarm in node.status().verdict.alarms)

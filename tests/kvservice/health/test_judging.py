@@ -57,7 +57,7 @@ VERDICTS = [
     ({"count": 4}, "well", "Healthy", "One more node may fail."),
     ({"count": 9}, "well", "Healthy", "4 more nodes may fail."),
     ({"n2": None, "n3": None}, "well", "Healthy", "One more node may fail."),
-    ({"count": 5, "learners": "n4 n5"}, "well", "Healthy", "One more node may fail."),
+    ({"count": 5, "learners": "n4 n5"}, "attention", "Serving, but needs attention", "One more node may fail."),
     ({"count": 4, "learners": "n4", "gone": "n4"}, "attention", "Serving without n4", "One more node may fail."),
     ({"gone": "n3"}, "attention", "Serving without n3", "No other node may fail."),
     ({"count": 5, "gone": "n2 n3"}, "attention", "Serving without n2 and n3", "No other node may fail."),
@@ -99,6 +99,9 @@ ALARMS = [
     ({"gone": "n2 n3", "leader": None, "n1": saying("loading")}, []),
     ({"gone": "n2 n3", "leader": None, "n1": saying("not a member")}, ["n1 is not a member"]),
     ({"n2": saying("catching up")}, ["n2 is not ready"]),
+    ({"learners": "n3"}, ["n3 has no vote"]),
+    ({"learners": "n3", "n3": saying("awaiting promotion")}, ["n3 has no vote"]),
+    ({"learners": "n3", "n3": saying("catching up")}, ["n3 is not ready"]),
     (N3_DIFFERS, ["n3 has diverged"]),
     ({"count": 2, "n1": Report(differs_from=["n2"])}, ["n1 has diverged", "n2 has diverged"]),
     ({"recent": taking(80)}, ["Slow: p99 latency is over 50 ms"]),
@@ -150,6 +153,17 @@ def test_the_advice_for_a_stopped_node_fits_the_way_it_was_started(environment, 
 def test_no_alarm_advises_systemd_to_a_node_that_runs_without_it(supervisor):
     alarms = [alarm for scene, _ in ALARMS for alarm in lasting(60, **scene, supervisor=supervisor)]
     assert not re.search("systemctl|journalctl", " ".join(command for alarm in alarms for command in alarm.commands))
+
+
+def test_without_a_majority_the_alarm_names_the_survivor_with_the_newest_log():
+    def logs(**entries):
+        reports = {name: Report(not_ready=["no leader"], last_entry=entry) for name, entry in entries.items()}
+        (alarm,) = lasting(60, count=5, gone="n3 n4 n5", leader=None, cluster_id="c", **reports)
+        return alarm.text
+
+    assert logs(n1=(3, 8), n2=(3, 7)).endswith("recovery point n1:c:8")
+    assert logs(n1=(2, 9), n2=(3, 7)).endswith("recovery point n2:c:7")
+    assert "recovery point" not in logs(n1=(0, 0))
 
 
 def test_since_stays_while_the_cause_lasts_and_begins_anew_with_it():
