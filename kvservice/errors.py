@@ -52,6 +52,8 @@ class RedanError(Exception):
     grpc_status: ClassVar[str] = "UNKNOWN"
     reason: ClassVar[str] = "UNSPECIFIED"
     default_text: ClassVar[str] = ""
+    closes_connection: ClassVar[bool] = False
+    """Whether a Redis connection is closed after this reply, because only another node can serve the client."""
     metadata: Mapping[str, str] = MappingProxyType({})
     """Further metadata for gRPC's ``ErrorInfo``, such as the leader's address."""
 

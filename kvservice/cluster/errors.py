@@ -78,6 +78,7 @@ class Removed(NotAppliedError):
 
     resp_prefix = "CLUSTERDOWN"
     reason = "REMOVED"
+    closes_connection = True
     default_text = "This node was removed from the cluster; connect to a member"
 
 

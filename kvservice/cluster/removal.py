@@ -1,11 +1,13 @@
 """Detects that this node was removed from its cluster, and stops it from serving.
 
 No member sends anything to a removed node, which may never have received the entry that removed it. So a node without a
-leader asks the other members, every ASK_TICKS, whether they have a leader and a configuration without it. Applying such
-a configuration proves nothing: a joining node replays configurations from before it was added.
+leader asks the other members whether they have a leader and a configuration without it: soon after it has lost its
+leader, and then every ASK_TICKS. Applying such a configuration proves nothing: a joining node replays configurations
+from before it was added.
 
 Guarantees: a removed node logs the fact, refuses data commands at once instead of waiting for a leader, is not ready,
-and does not campaign. All of that ends when a leader contacts it again.
+and does not campaign. It closes its clients' connections, so that pools connect to a member. All of that ends when a
+leader contacts it again. It never asks to be added again.
 Leaves to the caller: reporting ticks, and asking the members (cluster/peer_plane).
 """
 
@@ -24,6 +26,10 @@ if TYPE_CHECKING:
 
 ASK_TICKS: Final = 200
 """Two seconds without a leader, several elections: time to ask whether the others have one without this node."""
+EARLY_TICKS: Final = (10, 50)
+"""Additional questions after a leader was lost, because the clients of a removed node wait until it knows."""
+DISCONNECT_TICKS: Final = 100
+"""A load balancer may keep sending clients to a removed node for a while."""
 
 log = Log("cluster")
 
@@ -37,6 +43,7 @@ class Removal:
         self._members = members
         self._ask = ask
         self._leaderless_ticks = 0
+        self._had_leader = False
         self._is_removed = False
         self._refusal = Removed()
 
@@ -50,16 +57,29 @@ class Removal:
         """The error for data commands; None unless the node was removed."""
         return self._refusal if self._is_removed else None
 
+    @property
+    def ticks_until_due(self) -> int:
+        """The ticks until the next early question; ASK_TICKS if none is due."""
+        ticks = self._leaderless_ticks
+        return next((due - ticks for due in EARLY_TICKS if self._had_leader and 0 < ticks < due), ASK_TICKS)
+
     def passed(self, node: Node, ticks: int) -> None:
         """Advance by this many ticks of 10 ms."""
         if node.leader_id is not None:
             self._leaderless_ticks = 0
+            # A node that has just joined must not ask early: a follower may not have applied its addition yet.
+            self._had_leader = not node.raft.is_quarantined
             if self._is_removed and self._members.name in self._members:
                 self._belong()
             return
-        asked = self._leaderless_ticks // ASK_TICKS
-        self._leaderless_ticks += ticks
-        if self._leaderless_ticks // ASK_TICKS > asked and not self._is_removed:
+        before, now = self._leaderless_ticks, self._leaderless_ticks + ticks
+        self._leaderless_ticks = now
+        if self._is_removed:
+            if now // DISCONNECT_TICKS > before // DISCONNECT_TICKS:
+                self._disconnect(is_repeated=True)
+        elif now // ASK_TICKS > before // ASK_TICKS or (
+            self._had_leader and any(before < due <= now for due in EARLY_TICKS)
+        ):
             self._ask()
 
     def answered(self, node: Node, *, is_removed: bool) -> None:
@@ -75,6 +95,11 @@ class Removal:
         log.error(Event.REMOVED_FROM_CLUSTER, cluster=self._members.cluster_id)
         if self._status.refusal is None:
             self._status.refusal = self._refusal
+        self._disconnect(is_repeated=False)
+
+    def _disconnect(self, *, is_repeated: bool) -> None:
+        for listener in self._status.on_removed:
+            listener(is_repeated)
 
     def _belong(self) -> None:
         self._is_removed = False

@@ -66,6 +66,8 @@ class Admitter:
                 return ANSWERED, answered(ping_of_subscriber(args))
             return spec, args
         replica.stats.rejected(spec, error)
+        if error.closes_connection and session.is_connection:
+            replica.timers.soon(session.close)
         return ANSWERED, answered(ErrorReply(error))
 
     def refusal_of(self, session: Session, spec: CommandSpec, args: Args) -> RedanError | None:
@@ -73,8 +75,10 @@ class Admitter:
         replica, status = self._replica, self._replica.status
         error = refusal(spec, args, session, status.refusal, replica.config.key_bytes_max, replica.machine.level)
         if error is None and spec.group == "pubsub":
-            # Redis allows these while it loads. But a diverged node might publish changes that did not happen.
-            error = replica.divergence.refusal
+            # Redis allows these while it loads. But a diverged node might publish changes that did not happen,
+            # and a removed node would publish nothing.
+            is_removed = status.refusal is not None and status.refusal.closes_connection
+            error = status.refusal if is_removed else replica.divergence.refusal
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:

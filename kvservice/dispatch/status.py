@@ -17,7 +17,15 @@ from replication.node import Node
 class ReplicaStatus:
     """Whether the replica serves commands, and its role in the Raft group."""
 
-    __slots__ = ("hard_state_at_start", "last_index_at_start", "maxmemory", "node", "on_leader_change", "refusal")
+    __slots__ = (
+        "hard_state_at_start",
+        "last_index_at_start",
+        "maxmemory",
+        "node",
+        "on_leader_change",
+        "on_removed",
+        "refusal",
+    )
 
     def __init__(self) -> None:
         self.node: Node | StartingNode = StartingNode()
@@ -30,6 +38,8 @@ class ReplicaStatus:
         """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
         self.on_leader_change: set[Callable[[], None]] = set()
         """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose."""
+        self.on_removed: list[Callable[[bool], None]] = []
+        """Called with False when this node learns that it was removed, and with True once a second from then on."""
 
 
 class Timers(NamedTuple):

@@ -64,6 +64,7 @@ class Connection(Session, asyncio.Protocol):
     """The session and asyncio protocol of one Redis client."""
 
     may_subscribe = True
+    is_connection = True
 
     def __init__(
         self, connections: Connections, limits: Limits, loop: asyncio.AbstractEventLoop, outbox: Outbox

@@ -73,6 +73,7 @@ class Listener:
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
         connections.replica.runner.on_answered = self._flush
         connections.this_node.on_config_changed.append(self._config_changed)
+        connections.replica.status.on_removed.append(self._removed)
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
@@ -131,6 +132,13 @@ class Listener:
                     and not session.pending
                 ):
                     session.close(after_replies=False)
+
+    def _removed(self, is_repeated: bool) -> None:
+        """Close all connections. Later ones may still ask for INFO, and are closed when a command is refused."""
+        if not is_repeated:
+            for session in list(self._sessions.values()):
+                # The replies that are outstanding would never come: this node receives no more entries.
+                session.close(after_replies=False)
 
     def _flush(self) -> None:
         self._outbox.flush()

@@ -120,6 +120,7 @@ class ApiServer:
         self._servers: list[grpc.aio.Server | FrontServer] = []
         self._backend: Backend | None = None
         self._fast_path: FastPath | None = None
+        replica.status.on_removed.append(self._removed)
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
@@ -236,6 +237,14 @@ class ApiServer:
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
         if self._replica.config.grpc_reflection:
             _register_reflection(server, names)
+
+    def _removed(self, _is_repeated: bool) -> None:
+        """End the calls that wait for this node, and make clients connect again. grpc.aio cannot do the latter."""
+        for server in self._servers:
+            if isinstance(server, FrontServer):
+                server.front.announce_stop()
+        if self._backend is not None:
+            self._backend.end_all()
 
     async def stop(self) -> None:
         """End every call and close; may be called twice, and without a start."""

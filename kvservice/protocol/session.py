@@ -38,6 +38,8 @@ class Session:
 
     may_subscribe = False
     """Whether the client can receive push messages at any time."""
+    is_connection = False
+    """Whether the session is a whole network connection, and not one call on it."""
     is_tls = False
     """Whether the client is connected over TLS."""
     is_early = False

@@ -10,7 +10,7 @@ import pytest
 from kvservice.cluster.errors import Removed
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
-from kvservice.cluster.removal import ASK_TICKS, Removal
+from kvservice.cluster.removal import ASK_TICKS, DISCONNECT_TICKS, EARLY_TICKS, Removal
 from kvservice.cluster.view import GroupView
 from kvservice.dispatch.divergence import Agreement
 from kvservice.errors import Loading
@@ -21,10 +21,11 @@ class Setting:
     """A removal, and stand-ins for the node and its replica."""
 
     def __init__(self) -> None:
-        self.replica: Any = SimpleNamespace(status=SimpleNamespace(refusal=None))
+        self.disconnects: list[bool] = []
+        self.replica: Any = SimpleNamespace(status=SimpleNamespace(refusal=None, on_removed=[self.disconnects.append]))
         self.members = Members("n1", Addresses("n1:7401"), "c1")
         self.members.configuration_changed(Configuration(("n1", "n2", "n3")), 5)
-        self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False))
+        self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False, is_quarantined=False))
         self.asked = 0
         self.removal = Removal(self.replica.status, self.members, self._ask)
 
@@ -46,10 +47,12 @@ def test_the_others_are_asked_only_while_there_is_no_leader(setting: Setting) ->
     setting.node.leader_id = "n2"
     setting.tick(ASK_TICKS)
     setting.node.leader_id = None
-    setting.tick(ASK_TICKS - 1)
-    assert setting.asked == 0
-    setting.tick(1 + ASK_TICKS)
-    assert setting.asked == 2
+    setting.tick(EARLY_TICKS[0] - 1)
+    assert (setting.asked, setting.removal.ticks_until_due) == (0, 1)
+    setting.tick(1)
+    assert setting.asked == 1
+    setting.tick(2 * ASK_TICKS)
+    assert setting.asked == len(EARLY_TICKS) + 2
 
 
 def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Setting) -> None:
@@ -63,6 +66,7 @@ def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Set
     assert setting.node.raft.is_removed
     setting.tick(2 * ASK_TICKS)
     assert setting.asked == 0
+    assert setting.disconnects == [False] + [True] * (2 * ASK_TICKS // DISCONNECT_TICKS)
 
 
 def test_the_word_of_others_counts_for_nothing_once_a_leader_has_spoken(setting: Setting) -> None:
