@@ -1,4 +1,4 @@
-"""A Helm release of the chart, named `keys` as in its README, and what an operator can see of it."""
+"""A Helm release of the chart, named as in its README, and what an operator can see of it."""
 
 from __future__ import annotations
 
@@ -18,12 +18,11 @@ QUICK = (
 )
 
 
-def documented(text: str) -> str:
-    """Return the only code block of the chart's README that contains a text."""
-    blocks = re.findall(r"^ *```\w*\n(.*?)^ *```$", README.read_text(), re.MULTILINE | re.DOTALL)
-    found = [block for block in blocks if text in block]
-    assert len(found) == 1, f"{len(found)} code blocks of {README} contain {text!r}"
-    return found[0]
+def documented(heading: str) -> list[str]:
+    """Return the code blocks of a section of the chart's README."""
+    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#+ |\Z)", README.read_text(), re.MULTILINE | re.DOTALL)
+    assert section, f"{README} has no section {heading!r}"
+    return re.findall(r"^ *```\w*\n(.*?)^ *```$", section[1], re.MULTILINE | re.DOTALL)
 
 
 def is_ready(pod: dict) -> bool:
@@ -37,43 +36,47 @@ def image_values(image: str) -> str:
 
 
 class Release:
-    def __init__(self, namespace: Namespace) -> None:
+    def __init__(self, namespace: Namespace, name: str = "keys") -> None:
         self.namespace = namespace
-        self.host = f"keys-redan.{namespace.name}.svc"
+        self.name = name
+        self.host = f"{name}-redan.{namespace.name}.svc"
         self.acknowledged: list[str] = []
         """Every key that a client has written successfully since the release was installed."""
 
     def install(self, image: str, replicas: int, chart: str = "helm/redan") -> None:
         values = f"{image_values(image)} --set {QUICK},replicaCount={replicas}"
-        self.namespace.run(f"helm install keys {chart} {values} {WAIT}")
+        self.namespace.run(f"helm install {self.name} {chart} {values} {WAIT}")
         self.wait_until_healthy(replicas)
 
     def upgrade(self, options: str) -> None:
-        self.namespace.run(f"helm upgrade keys helm/redan --reuse-values {WAIT} {options}")
+        self.namespace.run(f"helm upgrade {self.name} helm/redan --reuse-values {WAIT} {options}")
 
     def resize(self, replicas: int) -> None:
         self.upgrade(f"--set replicaCount={replicas}")
         self.wait_until_healthy(replicas)
 
-    def follow(self, commands: str) -> str:
-        """Run commands of the README, in this release's namespace."""
-        return self.namespace.run(re.sub(r"(--namespace| -n)[ =][\w-]+", rf"\1 {self.namespace.name}", commands))
+    def follow(self, commands: str, replicas: int = 3) -> None:
+        """Run commands of the README in this release's namespace, and wait for the result."""
+        self.namespace.run(re.sub(r"--namespace [\w-]+", f"--namespace {self.namespace.name}", commands))
+        self.wait_until_healthy(replicas)
 
     def replicas(self) -> int:
-        return self.namespace.get("statefulset keys-redan")["spec"]["replicas"]
+        return self.namespace.get(f"statefulset {self.name}-redan")["spec"]["replicas"]
 
     def pods(self) -> dict[str, dict]:
-        return {pod["metadata"]["name"]: pod for pod in self.namespace.get(f"pods {NODES}")["items"]}
+        pods = self.namespace.get(f"pods {NODES.replace('keys', self.name)}")["items"]
+        return {pod["metadata"]["name"]: pod for pod in pods}
 
     def password(self) -> str:
-        values = json.loads(self.namespace.run("helm get values keys --all --output json"))
-        return self.password_in(values["auth"]["existingSecret"] or "keys-redan-auth")
+        values = json.loads(self.namespace.run(f"helm get values {self.name} --all --output json"))
+        return self.password_in(values["auth"]["existingSecret"] or f"{self.name}-redan-auth")
 
     def password_in(self, secret: str) -> str:
         return base64.b64decode(self.namespace.get(f"secret {secret}")["data"]["password"]).decode()
 
-    def status(self, pod: str = "keys-redan-0") -> dict:
+    def status(self, pod: str = "") -> dict:
         """Return what `redan ctl status` says in a pod. It exits with 1 whenever there is an alarm."""
+        pod = pod or f"{self.name}-redan-0"
         ctl = "redan ctl status --output json --password-file /run/secrets/redan/password"
         return json.loads(self.namespace.attempt(f"kubectl exec {pod} -- {ctl}").stdout or "{}")
 
@@ -82,10 +85,10 @@ class Release:
 
     def wait_until_healthy(self, replicas: int) -> None:
         """Wait until exactly so many pods exist, of the newest revision and ready, and they are the voters."""
-        names = {f"keys-redan-{ordinal}" for ordinal in range(replicas)}
+        names = {f"{self.name}-redan-{ordinal}" for ordinal in range(replicas)}
 
         def is_rolled_out() -> bool:
-            stateful_set, pods = self.namespace.get("statefulset keys-redan"), self.pods()
+            stateful_set, pods = self.namespace.get(f"statefulset {self.name}-redan"), self.pods()
             revisions = {pod["metadata"]["labels"]["controller-revision-hash"] for pod in pods.values()}
             return (
                 stateful_set["status"].get("observedGeneration") == stateful_set["metadata"]["generation"]

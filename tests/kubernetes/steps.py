@@ -8,10 +8,15 @@ import shlex
 
 from tests.kubernetes.drill import Drill
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, StepFailed, wait_until
-from tests.kubernetes.release import NODES, Release, image_values, is_ready
+from tests.kubernetes.release import NODES, QUICK, Release, documented, image_values, is_ready
 
 RELEASED = "b11048f"
 STEPS = {}
+
+# Read on import, so that test_drill.py notices when a section gets more or fewer code blocks.
+GROW_TO_FIVE, SHRINK_TO_THREE = documented("Grow and shrink")
+_, RECOVER = documented("Recover from a lost majority")
+BACK_UP, _, RESTORE = documented("Back up and restore")
 
 
 def step(function):
@@ -52,11 +57,13 @@ def install(drill: Drill) -> None:
 @step
 def grow(drill: Drill) -> None:
     release = drill.running(1)
-    for replicas in (3, 5):
-        before = containers_of(release)
-        with drill.under_writes(f"grow to {replicas}"):
-            release.resize(replicas)
-        expect(before.items() <= containers_of(release).items(), "growing restarted a node")
+    before = containers_of(release)
+    with drill.under_writes("grow to 3"):
+        release.resize(3)
+    before = containers_of(release) | before
+    with drill.under_writes("grow to 5"):
+        release.follow(GROW_TO_FIVE, 5)
+    expect(before.items() <= containers_of(release).items(), "growing restarted a node")
 
 
 @step
@@ -81,7 +88,7 @@ def evict(drill: Drill) -> None:
 def shrink(drill: Drill) -> None:
     release = drill.running(5)
     with drill.under_writes("shrink to 3"):
-        release.resize(3)
+        release.follow(SHRINK_TO_THREE)
 
 
 @step
@@ -90,7 +97,7 @@ def grow_again(drill: Drill) -> None:
         shrink(drill)
     release = drill.release
     with drill.under_writes("grow to 5 on the retained volumes"):
-        release.resize(5)
+        release.follow(GROW_TO_FIVE, 5)
     with drill.under_writes("roll back to 3"):
         release.namespace.run(f"helm rollback keys --wait --timeout {SECONDS_MAX}s")
         release.wait_until_healthy(3)
@@ -201,12 +208,7 @@ def lose_majority(drill: Drill) -> None:
             lambda: re.search(r"recovery point ([\w.-]+:[0-9a-f]+:\d+)", json.dumps(release.status(survivor))),
             "a recovery point",
         )[1]
-        release.namespace.run(f"""
-            helm upgrade keys helm/redan --reuse-values --set recover.from={point}
-            kubectl delete pod {NODES}
-        """)
-        release.wait_until_healthy(3)
-        upgrade_in_turn(release, "recover.from=")
+        release.follow(f"POINT={point}\n{RECOVER}")
 
 
 @step
@@ -238,6 +240,24 @@ def other_namespace(drill: Drill) -> None:
     with drill.under_writes("serve from copies of the volumes in another namespace"):
         members = json.dumps(new.status())
         expect(old.namespace.name not in members, f"a member still has its old address: {members}")
+
+
+@step
+def restore(drill: Drill) -> None:
+    old = drill.running(3)
+    with drill.under_writes("write before the backup"):
+        pass
+    new = Release(old.namespace, "again")
+    new.acknowledged = old.acknowledged.copy()
+    with drill.under_writes("turn on backups"):
+        old.follow(BACK_UP)
+        old.namespace.run(f"kubectl wait job --all --for condition=Complete --timeout {SECONDS_MAX}s")
+    old.namespace.run("helm uninstall keys")
+    new.follow(RESTORE.replace("--set image.repository=REGISTRY/redan", f"{image_values(drill.image)} --set {QUICK}"))
+    drill.release = new
+    with drill.under_writes("serve from a new release that was restored"):
+        pass
+    drill.delete_namespaces()
 
 
 @step
