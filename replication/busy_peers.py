@@ -26,10 +26,10 @@ from typing import Final
 
 import grpc
 
+from replication.http2.client import NO_METHOD
 from replication.peer_channel import METADATA_BYTES_MAX
 from replication.peer_link import PeerLink
 
-NO_METHOD: Final = "/redan.raft.v1.RaftService/None"
 PADDING: Final = (("redan-ping", "0" * (METADATA_BYTES_MAX + 1)),)
 PROBE_SECONDS: Final = 10.0
 """As long as the core waits for a busy peer."""

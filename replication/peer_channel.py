@@ -162,7 +162,9 @@ class Dialer:
             via = await self._aliases.find(address, timeout_seconds or self.options.greeting_seconds)
         if self.options.is_compiled:
             context = None if self._tls is None else await asyncio.to_thread(tls_context, self._tls)
-            return cast(grpc.aio.Channel, Channel(address, self.options.limits, context, via=via))
+            is_optional = self._tls is not None and self._tls.is_optional
+            channel = Channel(address, self.options.limits, context, via=via, is_tls_optional=is_optional)
+            return cast(grpc.aio.Channel, channel)
         arguments: list[tuple[str, int | str]] = [*client_arguments(self.options)]
         if self._tls is None:
             return grpc.aio.insecure_channel(via or address, options=arguments)

@@ -18,6 +18,10 @@ class PeerTls(NamedTuple):
     certificate: Path
     key: Path
     authority: Path
+    alternate_authority: Path | None = None
+    """Trusted too, while the authority is being changed."""
+    is_optional: bool = False
+    """Whether nodes without TLS are served and dialed too. Only the compiled transport can do that."""
 
 
 class PemUnusable(OSError):  # noqa: N818 - it says what is the case
@@ -29,17 +33,17 @@ class PemUnusable(OSError):  # noqa: N818 - it says what is the case
 
 
 def read_pems(tls: PeerTls) -> tuple[bytes, bytes, bytes]:
-    """Return key, certificate and authority. Raise OSError."""
+    """Return key, certificate and the trusted authorities. Raise OSError."""
+    paths = filter(None, (tls.key, tls.certificate, tls.authority, tls.alternate_authority))
     # gRPC's TLS finds nothing after a byte-order mark; OpenSSL does.
-    key, certificate, authority = (
-        path.read_bytes().removeprefix(codecs.BOM_UTF8) for path in (tls.key, tls.certificate, tls.authority)
-    )
-    return key, certificate, authority
+    key, certificate, *authorities = (path.read_bytes().removeprefix(codecs.BOM_UTF8) for path in paths)
+    return key, certificate, b"\n".join(authorities)
 
 
 def check_pems(tls: PeerTls) -> None:
     """Raise PemUnusable for the first file that cannot be used. Blocks on files."""
-    for part, path in tls._asdict().items():
+    paths = {part: path for part, path in tls._asdict().items() if isinstance(path, Path)}
+    for part, path in paths.items():
         try:
             path.read_bytes()
         except OSError as error:
@@ -51,9 +55,8 @@ def check_pems(tls: PeerTls) -> None:
     except ssl.SSLError as error:
         text = f"{tls.certificate} and {tls.key} are no certificate (PEM) with its key: {error}"
         raise PemUnusable("certificate", text) from error
-    try:
-        context.load_verify_locations(tls.authority)
-    except ssl.SSLError as error:
-        raise PemUnusable(
-            "authority", f"{tls.authority} holds no certificate (PEM) of an authority: {error}"
-        ) from error
+    for part in filter(paths.__contains__, ("authority", "alternate_authority")):
+        try:
+            context.load_verify_locations(paths[part])
+        except ssl.SSLError as error:
+            raise PemUnusable(part, f"{paths[part]} holds no certificate (PEM) of an authority: {error}") from error

@@ -4,6 +4,10 @@ For every call between nodes: the caller sends a nonce and requests one (Challen
 nonce and an HMAC of both under the secret → the server checks it before processing anything else, and sends its own
 HMAC ahead of the response → the caller checks that HMAC.
 
+While the secret is being changed, a node has an alternate one too. Its calls carry an HMAC under each, and the server
+answers under a secret that both have. (Earlier versions read only the first HMAC.) While the secret is being introduced
+or removed, it is optional: a caller without one is served, and a server without one is called.
+
 Guarantees: an unauthenticated request is refused before it is parsed. A nonce is valid once, for a minute. The two
 HMACs have different labels, so neither side can reflect the other's. They are compared in constant time. The secret
 appears in no log, error, message or repr.
@@ -31,6 +35,9 @@ CHALLENGE: Final = "/redan.raft.v1.RaftService/Challenge"
 NAME_KEY: Final = "redan-node"
 NONCE_KEY: Final = "redan-nonce-bin"
 PROOF_KEY: Final = "redan-proof-bin"
+ALTERNATE_PROOF_KEY: Final = "redan-alternate-proof-bin"
+OPTIONAL: Final = ("redan-secret", "optional")
+"""Metadata of a Challenge whose caller goes on without a secret if the server has none."""
 NONCE_BYTES: Final = 32
 ISSUED_MAX: Final = 1024
 """Outstanding nonces: 64 members with four calls each, times four."""
@@ -52,16 +59,16 @@ class SecretUnknown(OSError):  # noqa: N818 -- it says what happened
 
 
 class Proof(NamedTuple):
-    """The metadata that authenticates one call, and the proof expected in return."""
+    """The metadata that authenticates one call, and the proofs of which one is expected in return."""
 
     metadata: tuple[tuple[str, str | bytes], ...]
-    expected: bytes = b""
+    expected: tuple[bytes, ...] = ()
 
     async def check(self, call: Any) -> None:
         """Check the server's proof, once its response has begun. Raise SecretUnknown."""
         if self.expected:
             given = _value_of(await call.initial_metadata() or (), PROOF_KEY)
-            if not isinstance(given, bytes) or not hmac.compare_digest(given, self.expected):
+            if not isinstance(given, bytes) or not any(hmac.compare_digest(given, one) for one in self.expected):
                 raise SecretUnknown("the node that answers does not know the cluster secret")
 
 
@@ -77,16 +84,19 @@ class _Issued(NamedTuple):
 class ClusterSecret:
     """The secret of one node, for both sides of its calls."""
 
-    __slots__ = ("_issued", "_key")
+    __slots__ = ("_is_optional", "_issued", "_keys")
 
-    def __init__(self, secret: str) -> None:
+    def __init__(self, secret: str, alternate: str = "", *, is_optional: bool = False) -> None:
         assert secret
-        self._key = secret.encode("utf-8", "surrogateescape")
+        self._keys = [text.encode("utf-8", "surrogateescape") for text in (secret, alternate) if text]
+        self._is_optional = is_optional
         self._issued: dict[bytes, _Issued] = {}
         """By this node's nonce, oldest first."""
 
-    def _proof(self, label: bytes, name: str, dialing: bytes, answering: bytes) -> bytes:
-        return hmac.digest(self._key, b"\0".join((label, name.encode(), dialing + answering)), "sha256")
+    def _proofs(self, label: bytes, name: str, dialing: bytes, answering: bytes) -> tuple[bytes, ...]:
+        """Return the HMAC under each secret."""
+        message = b"\0".join((label, name.encode(), dialing + answering))
+        return tuple(hmac.digest(key, message, "sha256") for key in self._keys)
 
     # -- the side that dials -------------------------------------------------------------------------------------------
 
@@ -98,16 +108,22 @@ class ClusterSecret:
         mine = secrets.token_bytes(NONCE_BYTES)
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(CHALLENGE)
         request = raft_pb2.ChallengeRequest(name=name, nonce=mine)
-        answer = await ask(request.SerializeToString(), timeout=timeout_seconds)
+        try:
+            answer = await ask(
+                request.SerializeToString(), timeout=timeout_seconds, metadata=(OPTIONAL,) if self._is_optional else ()
+            )
+        except grpc.aio.AioRpcError as error:
+            if self._is_optional and error.code() is grpc.StatusCode.UNAUTHENTICATED:
+                return unproven(name)
+            raise
         try:
             theirs = raft_pb2.ChallengeResponse.FromString(answer).nonce
         except DecodeError:
             raise SecretUnknown("the answer is not a redan.raft.v1.ChallengeResponse") from None
         if len(theirs) != NONCE_BYTES:
             raise SecretUnknown(f"the number of the node that answers has {len(theirs)} bytes, not {NONCE_BYTES}")
-        proof = self._proof(DIALS, name, mine, theirs)
-        metadata = ((NAME_KEY, name), (NONCE_KEY, theirs), (PROOF_KEY, proof))
-        return Proof(metadata, self._proof(ANSWERS, name, mine, theirs))
+        proofs = zip((PROOF_KEY, ALTERNATE_PROOF_KEY), self._proofs(DIALS, name, mine, theirs), strict=False)
+        return Proof(((NAME_KEY, name), (NONCE_KEY, theirs), *proofs), self._proofs(ANSWERS, name, mine, theirs))
 
     # -- the side that answers -----------------------------------------------------------------------------------------
 
@@ -125,23 +141,33 @@ class ClusterSecret:
         issued[mine] = _Issued(name, nonce, now_s + ISSUED_SECONDS)
         return mine
 
-    def accept(self, metadata: Iterable[tuple[str, str | bytes]]) -> bytes:
-        """Check the caller's proof, and return this node's. Raise Unproven."""
+    def accept(self, metadata: Iterable[tuple[str, str | bytes]]) -> bytes | None:
+        """Check the caller's proof, and return this node's; None for a caller that needs none. Raise Unproven."""
         given = tuple(metadata)
         mine, proof = _value_of(given, NONCE_KEY), _value_of(given, PROOF_KEY)
         if not isinstance(mine, bytes) or not isinstance(proof, bytes):
+            if self._is_optional:
+                return None
             raise Unproven("it has no cluster secret, and this node has one")
         issued = self._issued.pop(mine, None)
         if issued is None or issued.until_s < monotonic():
             raise Unproven("its proof of the cluster secret comes late, or a second time")
-        if not hmac.compare_digest(proof, self._proof(DIALS, issued.name, issued.nonce, mine)):
-            raise Unproven(NO_MATCH)
-        return self._proof(ANSWERS, issued.name, issued.nonce, mine)
+        offered = [one for one in (proof, _value_of(given, ALTERNATE_PROOF_KEY)) if isinstance(one, bytes)]
+        signed = issued.name, issued.nonce, mine
+        for expected, own in zip(self._proofs(DIALS, *signed), self._proofs(ANSWERS, *signed), strict=True):
+            if any(hmac.compare_digest(one, expected) for one in offered):
+                return own
+        raise Unproven(NO_MATCH)
 
 
 def unproven(name: str) -> Proof:
     """Return the call metadata of a node that has no secret."""
     return Proof(((NAME_KEY, name),) if name else ())
+
+
+def is_optional_for(metadata: Iterable[tuple[str, str | bytes]]) -> bool:
+    """Return whether the caller of Challenge can do without a secret."""
+    return _value_of(metadata, OPTIONAL[0]) == OPTIONAL[1]
 
 
 def named_by(metadata: Iterable[tuple[str, str | bytes]]) -> str:

@@ -27,7 +27,15 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import Message as CoreMessage
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity, runs_already
 from replication.peer_pump import Pump, pump_of
-from replication.peer_secret import PROOF_KEY, UNNAMED, ClusterSecret, Unproven, named_by, printable_name
+from replication.peer_secret import (
+    PROOF_KEY,
+    UNNAMED,
+    ClusterSecret,
+    Unproven,
+    is_optional_for,
+    named_by,
+    printable_name,
+)
 from replication.snapshot_receiver import SnapshotReceiver, TransferRefused
 from replication.wire import StateDigest, WireError, decode_request
 
@@ -286,6 +294,9 @@ class PeerServicer:
         request = _parsed(raft_pb2.ChallengeRequest, raw)
         if request is None:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.ChallengeRequest")
+        if self._secret is None and is_optional_for(context.invocation_metadata() or ()):
+            # Not logged as a refusal: the caller goes on without its secret.
+            await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{self._identity.name} has no cluster secret")
         try:
             if self._secret is None:
                 raise Unproven("it has a cluster secret, and this node has none")
@@ -306,7 +317,8 @@ class PeerServicer:
             proof = self._secret.accept(metadata)
         except Unproven as error:
             await self._refuse_unproven(context, named_by(metadata), error)
-        await context.send_initial_metadata(((PROOF_KEY, proof),))
+        if proof is not None:
+            await context.send_initial_metadata(((PROOF_KEY, proof),))
 
     async def _refuse_unproven(self, context: RawContext, name: str, error: Unproven) -> NoReturn:
         self._on_refused(name, context.peer(), str(error))

@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from kvservice.settings.config import SETTINGS
+from kvservice.settings.config import ROTATION_SETTINGS, SETTINGS
 from kvservice.settings.rows import Setting
 
 CHART = Path(__file__).resolve().parent
@@ -38,6 +38,7 @@ OWNED = {
     "admin_hosts",
     "cluster_name",
     "peer_alias_domain",
+    *ROTATION_SETTINGS,
 }
 OWNED_ENDINGS = ("_addr",)
 # Where certificates lie follows from peerTls and clientTls, whose secrets the chart mounts.

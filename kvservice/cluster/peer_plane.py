@@ -68,6 +68,14 @@ _EVENTS: Final = {
 }
 
 
+def cluster_secret(config: Config) -> ClusterSecret | None:
+    """Return the secret that the settings give a node, None without."""
+    if not config.cluster_secret:
+        return None
+    is_optional = config.cluster_secret_optional
+    return ClusterSecret(config.cluster_secret, config.cluster_secret_alternate, is_optional=is_optional)
+
+
 class PeerPlane:
     """This node's peer server and its links to the other members."""
 
@@ -100,7 +108,7 @@ class PeerPlane:
         self.identity = NodeIdentity(
             config.name, incarnation, read_mode=config.read_mode, election_timeout_ms=config.election_timeout_ms
         )
-        secret = ClusterSecret(config.cluster_secret) if config.cluster_secret else None
+        secret = cluster_secret(config)
         aliases = Aliases(config.peer_domain, config.peer_alias_domain) if config.peer_alias_domain else None
         self.dialer = Dialer(options, tls, name=config.name, secret=secret, aliases=aliases)
         self._refused: dict[str, str] = {}

@@ -58,6 +58,7 @@ KINDS: Final = {
     "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
     "client_certificate": Kind(0, "a-certificate-ends", "The certificate for clients expires within 30 days."),
     "peer_certificate": Kind(0, "a-certificate-ends", "The peer certificate expires within 30 days."),
+    "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
 }
 _CERTIFICATES: Final = {
@@ -97,6 +98,8 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, *_for(facts, DISABLE, facts.node))
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
+        if report.rotating:
+            yield _rotation(name, report.rotating)
 
 
 def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: Level = "attention") -> Alarm:
@@ -244,6 +247,15 @@ def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
             )
             text = f"Once it has expired, new connections fail. Replace the {settings} files; no restart is needed."
             yield _alarm(kind, name, title, text, level="attention" if left_s > 0 else "down")
+
+
+def _rotation(name: str, settings: list[str]) -> Alarm:
+    is_open = any(setting.endswith("_optional") for setting in settings)
+    title = f"{name} accepts " + ("peers without credentials" if is_open else "old and new credentials")
+    text = (
+        f"Finish the rotation: once all nodes and clients have switched, restart it without {' and '.join(settings)}."
+    )
+    return _alarm("rotation", name, title, text)
 
 
 def _span(seconds: float) -> str:

@@ -101,6 +101,7 @@ class Reporter:
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,
             certificate_ends=self._certificate_ends,
+            rotating=config.rotating,
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
             command_ms=self._longest_command_ms(),

@@ -11,12 +11,14 @@ from typing import Final
 
 from kvservice.settings.config import Config
 from kvservice.settings.sources import ConfigError, Loaded
+from persistence.compiled import load
 from replication.peer_pems import PeerTls, PemUnusable, check_pems
 
 _OF_PEERS: Final[Mapping[str, str]] = {
     "certificate": "peer_tls_cert",
     "key": "peer_tls_key",
     "authority": "peer_tls_ca",
+    "alternate_authority": "peer_tls_ca_alternate",
 }
 _OF_CLIENTS: Final[Mapping[str, str]] = {"certificate": "tls_cert", "key": "tls_key", "authority": "tls_ca"}
 
@@ -25,12 +27,19 @@ def peer_tls(config: Config) -> PeerTls | None:
     """Return the files for TLS between nodes, None without."""
     if config.peer_tls_cert is None or config.peer_tls_key is None or config.peer_tls_ca is None:
         return None
-    return PeerTls(config.peer_tls_cert, config.peer_tls_key, config.peer_tls_ca)
+    files = config.peer_tls_cert, config.peer_tls_key, config.peer_tls_ca, config.peer_tls_ca_alternate
+    return PeerTls(*files, is_optional=config.peer_tls_optional)
 
 
 def check_certificates(loaded: Loaded) -> None:
     """Raise ConfigError if a certificate that was named cannot be used. Blocks on files."""
     config = loaded.config
+    if config.peer_tls_optional and load("replication.http2.compiled") is None:
+        text = (
+            "without the compiled modules a node cannot serve TLS and plain text on one port; build them, or stop "
+            "all nodes to turn TLS between them on or off"
+        )
+        raise ConfigError([f"{loaded.places['peer_tls_optional']}: {text}"])
     for tls, settings in ((peer_tls(config), _OF_PEERS), (_client_tls(config), _OF_CLIENTS)):
         if tls is None:
             continue

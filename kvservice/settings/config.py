@@ -48,6 +48,14 @@ CLUSTER_MEMBERS_MAX: Final = 64
 """Repeats the limit in replication/core, because importing that package would slow down every `redan` command."""
 SECRET_CHARACTERS_MIN: Final = 16
 """Minimum length of cluster_secret. An attacker who obtains one HMAC from a node can test guesses offline."""
+ROTATION_SETTINGS: Final[Mapping[str, str]] = {
+    "requirepass_alternate": "requirepass",
+    "cluster_secret_alternate": "cluster_secret",
+    "cluster_secret_optional": "cluster_secret",
+    "peer_tls_ca_alternate": "peer_tls_ca",
+    "peer_tls_optional": "peer_tls_ca",
+}
+"""The settings that admit more callers while a credential is being changed, each with the setting that it extends."""
 
 Listening = Annotated[HostPort, PlainValidator(parse_listening)]
 OptionalListening = Annotated[HostPort | None, PlainValidator(parse_optional_listening)]
@@ -237,6 +245,14 @@ class Config(BaseModel):
         "", f"Shared secret with which nodes authenticate each other, at least {SECRET_CHARACTERS_MIN} characters long "
         "and the same on every node; empty = none. It does not encrypt traffic; use peer_tls_… for that.", secret=True,
     )  # fmt: skip
+    cluster_secret_alternate: Secret = _cluster(
+        "", "Second secret that is valid besides cluster_secret, while that is being changed; empty = none.",
+        secret=True,
+    )  # fmt: skip
+    cluster_secret_optional: Switch = _cluster(
+        False, "Whether to work with nodes that have no cluster_secret too, while it is being turned on or off. "
+        "Until then the secret keeps nobody out.",
+    )  # fmt: skip
     peer_tls_cert: OptionalFile = _cluster(
         None, "Certificate (PEM) that this node presents to other nodes; needs peer_tls_key and peer_tls_ca."
     )
@@ -244,6 +260,13 @@ class Config(BaseModel):
     peer_tls_ca: OptionalFile = _cluster(
         None, "CA certificates (PEM) used to verify other nodes, on both incoming and outgoing connections."
     )
+    peer_tls_ca_alternate: OptionalFile = _cluster(
+        None, "CA certificates (PEM) that are trusted besides peer_tls_ca, while the CA is being changed."
+    )
+    peer_tls_optional: Switch = _cluster(
+        False, "Whether to work with nodes in plain text too, while TLS between nodes is being turned on or off. "
+        "Until then the certificates keep nobody out. Needs the compiled modules.",
+    )  # fmt: skip
 
     fsync: FsyncMode = _disk(
         "always", "When the log is synced to disk: always = before a write is acknowledged; interval = every "
@@ -323,6 +346,10 @@ class Config(BaseModel):
         le=2**31 - 1,
     )  # fmt: skip
     requirepass: Secret = _clients("", "Password that clients must send; empty = none.", mutable=True, secret=True)
+    requirepass_alternate: Secret = _clients(
+        "", "Second password that is valid besides requirepass, while that is being changed; empty = none.",
+        secret=True,
+    )  # fmt: skip
     aclfile: OptionalFile = _clients(
         None, "File of ACL users in Redis's format; use the same on every node. Its users replace the cluster's "
         "whenever the file changes, and on ACL LOAD.",
@@ -377,6 +404,7 @@ class Config(BaseModel):
         """Reject settings that are valid on their own but conflict with each other."""
         self._check_cluster()
         self._check_client_tls()
+        self._check_rotation()
         if self.key_bytes_max > self.value_bytes_max:
             raise ValueError(
                 f"key_bytes_max ({self.key_bytes_max}) is more than value_bytes_max ({self.value_bytes_max}), which "
@@ -411,12 +439,16 @@ class Config(BaseModel):
                 f"election_timeout_ms ({self.election_timeout_ms}) is less than twice heartbeat_interval_ms "
                 f"({self.heartbeat_interval_ms}): one late heartbeat would be an election"
             )
-        if 0 < len(self.cluster_secret) < SECRET_CHARACTERS_MIN:
-            raise ValueError(
-                f"cluster_secret has {len(self.cluster_secret)} characters, and {SECRET_CHARACTERS_MIN} are the least"
-            )
+        for name in ("cluster_secret", "cluster_secret_alternate"):
+            if 0 < (length := len(getattr(self, name))) < SECRET_CHARACTERS_MIN:
+                raise ValueError(f"{name} has {length} characters, and {SECRET_CHARACTERS_MIN} are the least")
         if len({self.peer_tls_cert is None, self.peer_tls_key is None, self.peer_tls_ca is None}) > 1:
             raise ValueError("peer_tls_cert, peer_tls_key and peer_tls_ca are set together, or none of them")
+
+    def _check_rotation(self) -> None:
+        for name in self.rotating:
+            if not getattr(self, ROTATION_SETTINGS[name]):
+                raise ValueError(f"{name} needs {ROTATION_SETTINGS[name]}")
 
     def _check_client_tls(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
@@ -443,6 +475,11 @@ class Config(BaseModel):
         """The domain of the host name in ``advertise_peer_addr``; empty if there is none."""
         domain = self.advertise_peer_addr.host.partition(".")[2] if self.advertise_peer_addr else ""
         return "" if domain.replace(".", "").isdigit() else domain
+
+    @property
+    def rotating(self) -> list[str]:
+        """The names of the ROTATION_SETTINGS that are set."""
+        return [name for name in ROTATION_SETTINGS if getattr(self, name)]
 
     @property
     def members(self) -> tuple[ClusterMember, ...]:

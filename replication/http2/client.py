@@ -1,6 +1,7 @@
 """A channel on the compiled transport, with the part of grpc.aio's interface that the calls between nodes use.
 
-Messages are bytes. Unlike grpc.aio's, a channel makes one connection, at once, and never reconnects.
+Messages are bytes. Unlike grpc.aio's, a channel makes one connection, at once, and never reconnects. Where TLS is
+optional, it uses plain text if the server does not answer with TLS.
 
 Guarantees: a call fails with the AioRpcError that grpc.aio would raise: UNAVAILABLE as soon as the connection is
 refused, reset or fails its TLS checks, and DEADLINE_EXCEEDED after its timeout. The text of a lasting failure is the
@@ -29,12 +30,16 @@ STATUS_BY_RESET: Final = {
     11: grpc.StatusCode.RESOURCE_EXHAUSTED,
 }
 """By HTTP/2 error code: REFUSED_STREAM, CANCEL and ENHANCE_YOUR_CALM. All others mean INTERNAL."""
+NO_METHOD: Final = "/redan.raft.v1.RaftService/None"
+"""A path that every server rejects, without any effect."""
 
 
 class Channel:
     """One connection to ``host:port``."""
 
-    def __init__(self, address: str, limits: Limits, tls: object | None, *, via: str = "") -> None:
+    def __init__(
+        self, address: str, limits: Limits, tls: object | None, *, via: str = "", is_tls_optional: bool = False
+    ) -> None:
         # via: where to connect, if not to ``address``, whose host the certificate must name in any case.
         self._address = address
         self._via = via or address
@@ -42,19 +47,35 @@ class Channel:
         self._connection: Any = None
         self._problem = ""
         """Why there is no connection, once that is final."""
+        self._tls_problem = ""
+        """Why optional TLS was given up."""
         self._waiting: list[Callable[[], None]] | None = []
         """Begins each call that was made while connecting; None afterwards."""
-        self._connecting = asyncio.get_running_loop().create_task(self._connect(limits, tls))
+        self._connecting = asyncio.get_running_loop().create_task(self._connect(limits, tls, is_tls_optional))
 
-    async def _connect(self, limits: Limits, tls: object | None) -> None:
+    async def _connect(self, limits: Limits, tls: object | None, is_tls_optional: bool) -> None:
         try:
-            host, _ = host_and_port(self._address)
-            with await connect(*host_and_port(self._via)) as connected:
-                self._connection = compiled.Connection(connected, tls, host, limits)
+            await self._open(limits, tls)
+            if is_tls_optional and not await self._is_answered():
+                self._connection.close()
+                self._tls_problem, self._connection, self._scheme = self.problem, None, b"http"
+                await self._open(limits, None)
         except OSError as error:
             self._problem = f"failed to connect to {self._address}: {error.strerror or error}"
         finally:
             self._begin_waiting_calls()
+
+    async def _open(self, limits: Limits, tls: object | None) -> None:
+        host, _ = host_and_port(self._address)
+        with await connect(*host_and_port(self._via)) as connected:
+            self._connection = compiled.Connection(connected, tls, host, limits)
+
+    async def _is_answered(self) -> bool:
+        """Return whether the server answers a call. With TLS 1.3 it rejects a certificate only after the handshake."""
+        call = Call(self, None)
+        self._begin(call, NO_METHOD, b"", ())
+        await call.code()
+        return bool(self._connection.is_established)
 
     def _begin_waiting_calls(self) -> None:
         waiting, self._waiting = self._waiting, None
@@ -64,7 +85,8 @@ class Channel:
     @property
     def problem(self) -> str:
         """Why the connection could not be made, or has ended; otherwise empty."""
-        return self._problem if self._connection is None else str(self._connection.problem)
+        problem = self._problem if self._connection is None else str(self._connection.problem)
+        return f"in plain text: {problem}; with TLS: {self._tls_problem}" if problem and self._tls_problem else problem
 
     def get_state(self) -> grpc.ChannelConnectivity:
         """Return READY if the server has answered and the connection is open."""
@@ -82,6 +104,13 @@ class Channel:
 
     def _call(self, path: str, request: bytes | None, *, timeout: float | None = None, metadata: Metadata = ()) -> Call:
         call = Call(self, timeout)
+        if self._waiting is None:
+            self._begin(call, path, request, metadata)
+        else:
+            self._waiting.append(partial(self._begin, call, path, request, metadata))
+        return call
+
+    def _begin(self, call: Call, path: str, request: bytes | None, metadata: Metadata) -> None:
         headers = (
             (b":method", b"POST"),
             (b":scheme", self._scheme),
@@ -91,16 +120,8 @@ class Channel:
             CONTENT_TYPE,
             *headers_of(metadata),
         )
-
-        def begin() -> None:
-            if not call.done():
-                call.begin(None if self._connection is None else self._connection.request(headers), request)
-
-        if self._waiting is None:
-            begin()
-        else:
-            self._waiting.append(begin)
-        return call
+        if not call.done():
+            call.begin(None if self._connection is None else self._connection.request(headers), request)
 
     async def close(self) -> None:
         """Close the connection, and end its calls."""

@@ -4,7 +4,8 @@ Each call runs its handler in a task, which is cancelled when the client resets 
 Messages are bytes. Deadlines are left to the clients, which reset their calls.
 
 Guarantees: connections and running calls are bounded. With TLS the PEM files are read again for each connection; while
-they cannot be used, the previous ones stay in force. At ``stop``, running calls get a grace period.
+they cannot be used, the previous ones stay in force. Where TLS is optional, a connection's first byte says whether it
+has TLS. At ``stop``, running calls get a grace period.
 Leaves to the caller: resolving the addresses to listen on, and the handlers.
 Reference: gRPC over HTTP/2.
 """
@@ -37,6 +38,8 @@ from replication.peer_pems import PeerTls, check_pems
 
 BACKLOG: Final = 1024
 ACCEPT_AGAIN_SECONDS: Final = 0.1
+TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte from a TLS client. HTTP/2 in plain text begins with "PRI"."""
 DETAILS_CHARACTERS_MAX: Final = 600
 """Percent-encoded, a status message then stays below 8 KiB, from which gRPC's core may refuse metadata."""
 RESPONSE_HEADERS: Final = ((b":status", b"200"), CONTENT_TYPE)
@@ -59,7 +62,7 @@ class Server:
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._arriving: set[asyncio.Task[None]] = set()
-        """A task for each accepted connection that waits for the PEM files."""
+        """A task for each accepted connection that waits for its first byte or for the PEM files."""
         self._connections: set[Any] = set()
         self._calls: set[asyncio.Task[None]] = set()
 
@@ -121,7 +124,7 @@ class Server:
         if len(self._connections) + len(self._arriving) >= self._connections_max:
             connected.close()
         elif self._tls is None:
-            self._serve(connected, address)
+            self._serve(connected, address, None)
         else:
             task = self._loop.create_task(self._serve_with_tls(connected, address, self._tls))
             self._arriving.add(task)
@@ -129,15 +132,24 @@ class Server:
             task.add_done_callback(lambda _task: connected.close())
 
     async def _serve_with_tls(self, connected: socket.socket, address: tuple[str, int], tls: PeerTls) -> None:
+        if tls.is_optional:
+            try:
+                async with asyncio.timeout(self._limits.keepalive_seconds):
+                    first = await _first_byte(connected)
+            except OSError:
+                return
+            if first != TLS_HANDSHAKE:
+                self._serve(connected, address, None)
+                return
         with suppress(OSError):
             self._context = await asyncio.to_thread(tls_context, tls)
-        self._serve(connected, address)
+        self._serve(connected, address, self._context)
 
-    def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
+    def _serve(self, connected: socket.socket, address: tuple[str, int], tls: object | None) -> None:
         with connected, suppress(OSError):
             connected.setblocking(False)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection = compiled.Connection(connected, self._context, None, self._limits)
+            connection = compiled.Connection(connected, tls, None, self._limits)
             connection.on_call = partial(self._begin, _peer_of(address))
             connection.on_closed = partial(self._connections.discard, connection)
             self._connections.add(connection)
@@ -246,6 +258,17 @@ class Context(CallSide):
             self._has_responded = True
             self.stream.respond(RESPONSE_HEADERS + trailers, False)
         self._changed.set()
+
+
+async def _first_byte(connected: socket.socket) -> bytes:
+    """Wait for the first byte of a connection, and leave it unread. Raise OSError."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(connected.fileno(), ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(connected.fileno())
+    return connected.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
 
 
 def _listening(host: str, port: int) -> socket.socket:

@@ -183,7 +183,7 @@ class ClusterProcesses:
 class Writer(threading.Thread):
     """Writes key after key through one node after the other, and notes what was acknowledged."""
 
-    def __init__(self, cluster: ClusterProcesses, prefix: str = "w") -> None:
+    def __init__(self, cluster: ClusterProcesses, prefix: str = "w", pause_s: float = 0.0) -> None:
         super().__init__(daemon=True)
         self.acknowledged: list[str] = []
         self.gap_s = 0.0
@@ -191,6 +191,7 @@ class Writer(threading.Thread):
         self.errors: list[str] = []
         self._cluster = cluster
         self._prefix = prefix
+        self._pause_s = pause_s
         self._stopping = threading.Event()
 
     def run(self) -> None:
@@ -198,7 +199,7 @@ class Writer(threading.Thread):
         clients: dict[int, redis.Redis] = {}
         last = 0.0
         number = 0
-        while not self._stopping.is_set():
+        while not self._stopping.wait(self._pause_s):
             number += 1
             nodes = [node for node in self._cluster.running() if "resp" in node.addresses]
             if not nodes:

@@ -146,7 +146,7 @@ class PeerNode:
         disk: Disk | None = None,
         forward: Callable[[ForwardStream], Awaitable[None]] = echo,
         attached: bool = True,
-        secret: str = "",
+        secret: str | ClusterSecret = "",
         is_compiled: bool | None = None,
     ) -> None:
         self.is_compiled = self.is_compiled if is_compiled is None else is_compiled
@@ -158,7 +158,7 @@ class PeerNode:
         self.listener = Listener()
         self.defects: list[BaseException] = []
         self.identity = NodeIdentity(name, incarnation, cluster_id=cluster_id, resp_address=f"{name}:6379")
-        self.secret = ClusterSecret(secret) if secret else None
+        self.secret = (ClusterSecret(secret) if isinstance(secret, str) else secret) if secret else None
         self.dialer = Dialer(options, tls, name=name, secret=self.secret)
         self.refused: list[tuple[str, str]] = []
         """Who was not let in, by the name that it gave, and why."""

@@ -190,7 +190,7 @@ def answered(secret: ClusterSecret, name: str = "n2") -> tuple[tuple[str, str | 
     """Return the metadata of a call that was proven to a node with this very secret."""
     mine = b"m" * NONCE_BYTES
     theirs = secret.challenge(name, mine)
-    return ((NONCE_KEY, theirs), (PROOF_KEY, secret._proof(peer_secret.DIALS, name, mine, theirs)))
+    return ((NONCE_KEY, theirs), (PROOF_KEY, secret._proofs(peer_secret.DIALS, name, mine, theirs)[0]))
 
 
 def test_a_number_counts_once() -> None:
@@ -227,7 +227,7 @@ def test_what_one_side_says_is_no_proof_of_the_other() -> None:
     secret = ClusterSecret(SECRET)
     mine = b"m" * NONCE_BYTES
     theirs = secret.challenge("n2", mine)
-    mirrored = secret._proof(peer_secret.ANSWERS, "n2", mine, theirs)
+    (mirrored,) = secret._proofs(peer_secret.ANSWERS, "n2", mine, theirs)
     with pytest.raises(Unproven, match=NO_MATCH):
         secret.accept(((NONCE_KEY, theirs), (PROOF_KEY, mirrored)))
 

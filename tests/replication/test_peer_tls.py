@@ -53,7 +53,7 @@ async def test_nodes_with_certificates_of_one_authority_talk(tmp_path: Path, pem
 @pytest.mark.usefixtures("each_transport")
 async def test_certificates_that_windows_has_saved_serve_as_well(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     saved = PeerTls(tmp_path / "certificate", tmp_path / "key", tmp_path / "authority")
-    for source, target in zip(pems["n1"], saved, strict=True):
+    for source, target in zip(pems["n1"][:3], saved[:3], strict=True):
         target.write_bytes(b"\xef\xbb\xbf" + source.read_bytes().replace(b"\n", b"\r\n"))
     async with PeerNode("n1", tmp_path / "1", tls=saved) as n1, PeerNode("n2", tmp_path / "2", tls=pems["n2"]) as n2:
         n1.knows(n2)
@@ -99,7 +99,7 @@ async def test_certificates_are_replaced_by_replacing_their_files(tmp_path: Path
 
     def put(tls: PeerTls) -> PeerTls:
         copies = PeerTls(directory / "crt", directory / "key", directory / "ca")
-        for source, target in zip(tls, copies, strict=True):
+        for source, target in zip(tls[:3], copies[:3], strict=True):
             shutil.copyfile(source, target)
         return copies
 

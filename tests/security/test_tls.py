@@ -56,8 +56,8 @@ def node(tmp_path_factory, files):
 
 
 def copied(pems, folder):
-    copy = PeerTls(*(folder / part for part in PeerTls._fields))
-    for source, path in zip(pems, copy, strict=True):
+    copy = PeerTls(*(folder / part for part in PeerTls._fields[:3]))
+    for source, path in zip(pems[:3], copy[:3], strict=True):
         shutil.copy(source, path)
     return copy
 

@@ -3,7 +3,8 @@
 Every client is the user ``default`` until it authenticates. An unrestricted user costs no checks: ``forbids`` of its
 sessions is None, and their commands take the fast path. Changed rules apply to open sessions at once.
 
-The default user has the password ``requirepass`` in addition to those that ACL SETUSER gave it.
+The default user has the passwords ``requirepass`` and ``requirepass_alternate`` in addition to those that ACL SETUSER
+gave it.
 
 Guarantees: passwords are compared by their hashes, in constant time.
 Leaves to the caller: calling ``forbids`` (dispatch/admission).
@@ -170,8 +171,9 @@ class Rights:
             if user.is_damaged:
                 log.warning(Event.USER_RULES_DAMAGED, user=name.decode("utf-8", "replace"))
             if name == DEFAULT and self._config.requirepass:
-                digest = digest_of(self._config.requirepass.encode("utf-8", "surrogateescape"))
-                user.passwords = {digest: None, **user.passwords}
+                configured = filter(None, (self._config.requirepass, self._config.requirepass_alternate))
+                digests = [digest_of(password.encode("utf-8", "surrogateescape")) for password in configured]
+                user.passwords = dict.fromkeys(digests) | user.passwords
                 user.needs_no_password = False
         return user
 

@@ -118,6 +118,8 @@ ALARMS = [
     ({"n2": ending("clients", 30.5)}, []),
     ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients expires in 29 days"]),
     ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has expired"]),
+    ({"n2": Report(rotating=["requirepass_alternate"])}, ["n2 accepts old and new credentials"]),
+    ({"n2": Report(rotating=["requirepass_alternate", "peer_tls_optional"])}, ["n2 accepts peers without credentials"]),
     ({"backup_s": NOW - 25 * 3600}, []),
     ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
 ]

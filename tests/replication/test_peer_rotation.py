@@ -1,0 +1,110 @@
+"""Which nodes work with each other while the cluster secret or TLS is being changed, turned on or turned off."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import product
+
+import grpc
+import pytest
+
+from kvservice.cli.settings import serve_command
+from redan.raft.v1 import raft_pb2
+from replication.peer_secret import ClusterSecret
+from tests.harness.certificates import authority, certificate
+from tests.harness.peer_nodes import QUICK, PeerNode
+from tests.harness.peer_transports import NEEDS_COMPILED, each_transport  # noqa: F401
+
+
+async def reaches(caller, server):
+    try:
+        await caller.peers.introduce(server.address, raft_pb2.IntroduceRequest(name=caller.name), 30)
+    except grpc.aio.AioRpcError:
+        return False
+    return True
+
+
+def secret_of(letters):
+    """Return a node's secrets, a letter each; with "-" it works with nodes that have none."""
+    return letters.strip("-") and ClusterSecret(*letters.strip("-"), is_optional="-" in letters)
+
+
+@pytest.mark.usefixtures("each_transport")
+async def test_nodes_work_together_only_if_they_share_a_secret_or_one_needs_none_and_the_other_has_none(tmp_path):
+    for own, theirs in product(("-", "a", "b", "ab", "ba", "bc", "a-", "c-"), repeat=2):
+        shared = set(own) & set(theirs)
+        expected = bool(shared - {"-"} or (shared and "-" in (own, theirs)))
+        async with (
+            PeerNode("n1", tmp_path / "1", secret=secret_of(own)) as n1,
+            PeerNode("n2", tmp_path / "2", secret=secret_of(theirs)) as n2,
+        ):
+            assert await reaches(n1, n2) == expected, (own, theirs)
+            assert bool(n2.refused) != expected, (own, theirs)
+
+
+@pytest.fixture(scope="module")
+def pems(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("pems")
+    return [certificate(folder, name, authority(folder, f"{name}-ca")) for name in ("old", "new")]
+
+
+@pytest.mark.usefixtures("each_transport")
+async def test_each_step_to_a_new_authority_works_with_the_next_and_with_no_later_one(tmp_path, pems):
+    old, new = pems
+    steps = [old, old._replace(alternate_authority=new.authority), new._replace(alternate_authority=old.authority), new]
+    for own, theirs in product(range(4), repeat=2):
+        async with (
+            PeerNode("n1", tmp_path / "1", tls=steps[own]) as n1,
+            PeerNode("n2", tmp_path / "2", tls=steps[theirs]) as n2,
+        ):
+            assert await reaches(n1, n2) == (abs(own - theirs) <= 1), (own, theirs)
+
+
+@NEEDS_COMPILED
+@pytest.mark.usefixtures("each_transport")
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_node_with_optional_tls_works_with_nodes_that_have_none_or_require_it(tmp_path, pems, has_tls):
+    async with (
+        PeerNode("n1", tmp_path / "1", tls=pems[0]._replace(is_optional=True), is_compiled=True) as n1,
+        PeerNode("n2", tmp_path / "2", tls=pems[0] if has_tls else None) as n2,
+    ):
+        assert await reaches(n1, n2)
+        assert await reaches(n2, n1)
+
+
+@NEEDS_COMPILED
+async def test_a_node_with_optional_tls_says_why_tls_failed_if_plain_text_fails_too(tmp_path, pems):
+    async with (
+        PeerNode("n1", tmp_path / "1", tls=pems[0]._replace(is_optional=True), is_compiled=True) as n1,
+        PeerNode("n2", tmp_path / "2", tls=pems[1]) as n2,
+    ):
+        with pytest.raises(grpc.aio.AioRpcError, match=r"with TLS: .*certificate"):
+            await n1.peers.introduce(n2.address, raft_pb2.IntroduceRequest(name="n1"), 30)
+        assert not await reaches(n2, n1)
+
+
+@NEEDS_COMPILED
+async def test_a_caller_that_sends_nothing_to_a_port_with_optional_tls_is_dropped(tmp_path, pems):
+    tls, options = pems[0]._replace(is_optional=True), QUICK._replace(keepalive_seconds=0.05)
+    async with PeerNode("n1", tmp_path, tls=tls, options=options, is_compiled=True) as n1:
+        reader, writer = await asyncio.open_connection(*n1.address.split(":"))
+        assert await asyncio.wait_for(reader.read(), 30) == b""
+        writer.close()
+
+
+def test_settings_of_a_rotation_that_cannot_work_are_refused(tmp_path, pems, capsys, monkeypatch):
+    monkeypatch.setattr("kvservice.security.certificates.load", lambda _name: None)
+    tls = f"--peer-tls-cert {pems[0].certificate} --peer-tls-key {pems[0].key} --peer-tls-ca {pems[0].authority}"
+    for options, told in (
+        ("--requirepass-alternate hush", "requirepass_alternate needs requirepass"),
+        (f"--cluster-secret-alternate {'hush' * 4}", "cluster_secret_alternate needs cluster_secret"),
+        (f"--cluster-secret {'hush' * 4} --cluster-secret-alternate hush", "cluster_secret_alternate has 4 characters"),
+        ("--cluster-secret-optional yes", "cluster_secret_optional needs cluster_secret"),
+        ("--peer-tls-optional yes", "peer_tls_optional needs peer_tls_ca"),
+        (f"{tls} --peer-tls-ca-alternate {pems[1].key}", f"--peer-tls-ca-alternate: {pems[1].key} holds no certific"),
+        (f"{tls} --peer-tls-optional yes", "--peer-tls-optional: without the compiled modules a node cannot serve"),
+    ):
+        assert serve_command(("--data-dir", str(tmp_path / "n1"), *options.split()), {}) == 2
+        (line,) = capsys.readouterr().err.splitlines()
+        assert told in line
+        assert "hush" not in line

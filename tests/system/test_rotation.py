@@ -1,0 +1,125 @@
+"""Three real nodes change their credentials by rolling restarts, under writes, and any two of them always serve."""
+
+from __future__ import annotations
+
+import grpc
+import httpx
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing, store
+from tests.harness.process import TIMEOUT_S
+from tests.security.doors import channel_of
+
+pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
+
+OLD, NEW = "hush-old-password", "hush-new-password"
+OLD_SECRET, NEW_SECRET = "hush-old-cluster-secret", "hush-new-cluster-secret"
+
+
+def tls_of(folder, name):
+    tls = certificate(folder, name, authority(folder, f"{name}-ca"))
+    return {"peer_tls_cert": tls.certificate, "peer_tls_key": tls.key, "peer_tls_ca": tls.authority}
+
+
+def configure(node, settings):
+    node.environment = {"REDAN_COMPILED": node.environment.get("REDAN_COMPILED")}
+    node.environment |= {f"REDAN_{name.upper()}": str(value) for name, value in settings.items()}
+
+
+def cluster_with(folder, settings):
+    cluster = ClusterProcesses(folder, 3)
+    for node in cluster.nodes.values():
+        configure(node, settings)
+    return cluster
+
+
+def roll(cluster, writer, settings):
+    """Restart each node with these settings. While it is down, the other two have to work with each other."""
+    for node in cluster.nodes.values():
+        assert node.stop() == 0
+        writer.wait_for(10)
+        log = node.log_path.read_text()
+        assert "hush-" not in log
+        assert "peer_refused" not in log
+        configure(node, settings)
+        node.start()
+        for each in cluster.nodes.values():
+            store(each.client(), "through", each.name)
+
+
+def get(node, path, password):
+    url = "http://{}:{}{}".format(*node.addresses["admin"], path)
+    return httpx.get(url, headers={"authorization": f"Bearer {password}"}, timeout=TIMEOUT_S, trust_env=False)
+
+
+def accepts(node, password):
+    """Return whether the Redis, gRPC and HTTP ports take a password, on which they have to agree."""
+    answers = {get(node, "/v1/snapshots", password).status_code == 200}
+    try:
+        answers.add(redis.Redis(*node.addresses["resp"], password=password, retry=Retry(NoBackoff(), 0)).ping())
+    except redis.AuthenticationError:
+        answers.add(False)
+    with channel_of(node.addresses["grpc"]) as channel:
+        ask = kv_pb2_grpc.KVServiceStub(channel).Get
+        code = ask.future(kv_pb2.GetRequest(key=b"k"), TIMEOUT_S, [("authorization", f"Bearer {password}")]).code()
+        answers.add(code is grpc.StatusCode.OK)
+    (answer,) = answers
+    return answer
+
+
+def until_alarms(cluster, title, count):
+    def are_raised():
+        return get(cluster["n3"], "/v1/cluster", NEW).text.count(title) >= count
+
+    cluster.until(are_raised if count else lambda: title not in get(cluster["n3"], "/v1/cluster", NEW).text, title)
+
+
+def test_the_password_the_secret_and_the_authority_are_changed_under_writes(tmp_path, monkeypatch):
+    password = OLD
+
+    def client(node):
+        port = node.addresses["resp"][1]
+        return redis.Redis(port=port, password=password, socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0))
+
+    monkeypatch.setattr(ClusterNode, "client", client)
+    old_tls, new_tls = tls_of(tmp_path, "old"), tls_of(tmp_path, "new")
+    old = {"requirepass": OLD, "cluster_secret": OLD_SECRET, **old_tls}
+    new = {"requirepass": NEW, "cluster_secret": NEW_SECRET, **new_tls}
+    alternates = {f"{name}_alternate": new[name] for name in ("requirepass", "cluster_secret", "peer_tls_ca")}
+    cluster = cluster_with(tmp_path, old)
+    cluster["n2"].environment["REDAN_COMPILED"] = "no"
+    with cluster, Writer(cluster, pause_s=0.02) as writer:
+        roll(cluster, writer, old | alternates)
+        assert all(accepts(node, one) for node in cluster.running() for one in (OLD, NEW))
+        until_alarms(cluster, "accepts old and new credentials", 3)
+        assert cluster["n3"].wait_for_events("alarm_raised")
+        with cluster["n1"].client() as asked:
+            shown = f"{asked.config_get('*')} {asked.info('everything')} {get(cluster['n1'], '/metrics', NEW).text}"
+        assert "hush-new" not in shown
+
+        password = NEW
+        roll(cluster, writer, new | {"peer_tls_ca_alternate": old_tls["peer_tls_ca"]})
+        assert [accepts(cluster["n1"], one) for one in (OLD, NEW)] == [False, True]
+        roll(cluster, writer, new)
+        until_alarms(cluster, "old and new credentials", 0)
+        written = writer.stop()
+        assert [missing(node, written) for node in cluster.running()] == [[], [], []]
+
+
+def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
+    required = {"cluster_secret": NEW_SECRET, **tls_of(tmp_path, "node")}
+    optional = required | {"cluster_secret_optional": "yes", "peer_tls_optional": "yes"}
+    with cluster_with(tmp_path, {}) as cluster, Writer(cluster, pause_s=0.02) as writer:
+        roll(cluster, writer, optional)
+        until_alarms(cluster, "accepts peers without credentials", 3)
+        roll(cluster, writer, required)
+        until_alarms(cluster, "peers without credentials", 0)
+        roll(cluster, writer, optional)
+        roll(cluster, writer, {})
+        written = writer.stop()
+        assert [missing(node, written) for node in cluster.running()] == [[], [], []]
