@@ -176,7 +176,11 @@ def test_only_nodes_of_the_release_reach_the_port_between_nodes() -> None:
     labels = one("StatefulSet")["spec"]["template"]["metadata"]["labels"]
     assert policy["podSelector"]["matchLabels"].items() <= labels.items()
     rules = [rule for rule in policy["ingress"] if {"port": "grpc-peer"} in rule["ports"]]
-    assert [rule["from"] for rule in rules] == [[{"podSelector": policy["podSelector"]}]]
+    nodes, (check,) = (rule["from"] for rule in rules)
+    assert nodes == [{"podSelector": policy["podSelector"]}]
+    selected = check["podSelector"]["matchLabels"].items()
+    assert selected <= one("Pod", ends="-check")["metadata"]["labels"].items()
+    assert not selected <= one("Job", ends="-secrets")["spec"]["template"]["metadata"]["labels"].items()
     # They ask each other for the members before they start, whoever else may be a client.
     assert {"port": "grpc-client"} in rules[0]["ports"]
     assert all(rule["ports"] for rule in policy["ingress"]), "a rule without ports would open all of them"
@@ -309,7 +313,10 @@ def test_nodes_have_what_they_prove_to_each_other_and_nobody_else_has() -> None:
         manifest for manifest in manifests("--set", "snapshots.enabled=true") if manifest["kind"] in ("Pod", "CronJob")
     ]
     assert len(others) == 4
-    assert "redan-cluster" not in json.dumps(others)
+    # One container of the check has it, to try it on the nodes.
+    check = one("Pod", ends="-check")
+    others.remove(check)
+    assert "redan-cluster" not in json.dumps([others, check["spec"]["containers"]])
 
 
 def test_certificates_of_nodes_are_files_of_the_secret_that_is_named() -> None:

@@ -64,7 +64,7 @@ def wanted(arguments: argparse.Namespace) -> Iterator[tuple[str, dict[str, bytes
     for named in arguments.secret:
         name, _, key = named.partition("/")
         yield name, {key: password()}
-    for named, for_peers in ((arguments.client_tls, False), (arguments.peer_tls, True)):
+    for named, for_peers in ((arguments.client_tls, False), *((named, True) for named in arguments.peer_tls)):
         if named:
             name, _, hosts = named.partition("/")
             yield name, certificates(name, hosts, for_peers=for_peers)
@@ -104,7 +104,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         parser.add_argument(f"--{option}", required=True)
     parser.add_argument("--secret", default=[], action="append", metavar="NAME/KEY", help="may be given again")
     parser.add_argument("--client-tls", metavar="NAME/HOST,…", help="certificates of the nodes and of one client")
-    parser.add_argument("--peer-tls", metavar="NAME/HOST,…", help="a certificate that nodes show each other")
+    parser.add_argument("--peer-tls", default=[], action="append", metavar="NAME/HOST,…", help="a peer certificate")
     return parser.parse_args(words)
 
 

@@ -23,6 +23,14 @@ spec:
       ports:
         - port: grpc-peer
         - port: {{ $plain | ternary "grpc-client" "grpc-tls" }}
+    # The check before an upgrade, which tries the new credentials.
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "redan.selector" (list . "task") | nindent 14 }}
+              redan/task: check
+      ports:
+        - port: grpc-peer
     # Clients, and the jobs of this release.
     - ports:
         {{- if $plain }}

@@ -1,9 +1,5 @@
 {{- include "redan.addDefaults" . -}}
-{{- $password := and .Values.auth.enabled (not .Values.auth.existingSecret) -}}
-{{- $ofNodes := and .Values.clusterSecret.enabled (not .Values.clusterSecret.existingSecret) -}}
-{{- $clientTls := eq .Values.clientTls.issuedBy "selfSigned" -}}
-{{- $peerTls := eq .Values.peerTls.issuedBy "selfSigned" -}}
-{{- if or $password $ofNodes $clientTls $peerTls }}
+{{- if include "redan.secretsToMake" . }}
 {{- /* A password or key that a template invents is another one at each rendering. So none is invented here: a job makes the
 secrets where there are none, before the first pods, and finds them there ever after. */ -}}
 {{- $name := printf "%s-secrets" (include "redan.fullname" .) }}
@@ -72,14 +68,12 @@ spec:
   backoffLimit: 4
   activeDeadlineSeconds: 300
   template:
-    {{- $needs := dict "password" $password "ofNodes" $ofNodes "clientTls" $clientTls "peerTls" $peerTls }}
-    {{- include "redan.pod" (list . "task" (include "redan.secretsPod" (list . $name $needs))) | nindent 4 }}
+    {{- include "redan.pod" (list . "task" (include "redan.secretsPod" (list . $name))) | nindent 4 }}
 {{- end }}
 
-{{- /* Takes (list CONTEXT SERVICE-ACCOUNT NEEDS). */}}
+{{- /* Takes (list CONTEXT SERVICE-ACCOUNT). */}}
 {{- define "redan.secretsPod" }}
 {{- $name := index . 1 }}
-{{- $needs := index . 2 }}
 {{- with index . 0 }}
 spec:
   restartPolicy: Never
@@ -93,18 +87,7 @@ spec:
         - {{ .Files.Get "files/make_secret.py" | toYaml | nindent 10 | trim }}
       args:
         - --namespace={{ .Release.Namespace }}
-        {{- if $needs.password }}
-        - --secret={{ include "redan.secret" . }}/{{ .Values.auth.secretKey }}
-        {{- end }}
-        {{- if $needs.ofNodes }}
-        - --secret={{ include "redan.clusterSecret" . }}/{{ .Values.clusterSecret.secretKey }}
-        {{- end }}
-        {{- if $needs.clientTls }}
-        - --client-tls={{ include "redan.clientTlsSecret" . }}/{{ include "redan.certificateNames" . }}
-        {{- end }}
-        {{- if $needs.peerTls }}
-        - --peer-tls={{ include "redan.peerTlsSecret" . }}/*.{{ include "redan.domain" . }}
-        {{- end }}
+        {{- include "redan.secretsToMake" . | nindent 8 }}
         - --instance={{ .Release.Name }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
@@ -117,5 +100,25 @@ spec:
       emptyDir:
         medium: Memory
         sizeLimit: 1Mi
+{{- end }}
+{{- end }}
+
+{{- /* The job's arguments for the secrets that it makes if they are missing; empty if there are none. */}}
+{{- define "redan.secretsToMake" }}
+{{- range $key, $generated := dict "auth" (include "redan.secret" .) "clusterSecret" (include "redan.clusterSecret" .) }}
+{{- $values := index $.Values $key }}
+{{- if $values.enabled }}
+{{- range list (empty $values.existingSecret | ternary $generated "") $values.alternateSecret | compact }}
+- --secret={{ . }}/{{ $values.secretKey }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if eq .Values.clientTls.issuedBy "selfSigned" }}
+- --client-tls={{ include "redan.clientTlsSecret" . }}/{{ include "redan.certificateNames" . }}
+{{- end }}
+{{- with $secret := include "redan.peerTlsSecret" . }}
+{{- range list (eq $.Values.peerTls.issuedBy "selfSigned" | ternary $secret "") $.Values.peerTls.alternateSecret | compact }}
+- --peer-tls={{ . }}/*.{{ include "redan.domain" $ }}
+{{- end }}
 {{- end }}
 {{- end }}

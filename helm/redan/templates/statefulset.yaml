@@ -55,7 +55,6 @@ spec:
 {{- define "redan.nodePod" }}
 {{- $selector := include "redan.selector" (list . "node") }}
 {{- $domain := include "redan.domain" . }}
-{{- $peerTls := include "redan.peerTlsSecret" . }}
 {{- $clientTls := include "redan.clientTlsSecret" . }}
 {{- $plainHost := .Values.clientTls.only | ternary "127.0.0.1" "[::]" }}
 metadata:
@@ -128,26 +127,12 @@ spec:
           value: {{ .Values.console.clusterName | default (printf "%s/%s" .Release.Namespace .Release.Name | trunc 100) | quote }}
         - name: REDAN_SHUTDOWN_TIMEOUT_SECONDS
           value: {{ .Values.shutdown.drainSeconds | quote }}
-        {{- if .Values.auth.enabled }}
-        - name: REDAN_REQUIREPASS_FILE
-          value: /run/secrets/redan/password
-        {{- else }}
-        # Whoever has no password here has asked for that.
+        {{- if not .Values.auth.enabled }}
+        # Disabling the password is an explicit choice.
         - name: REDAN_PROTECTED_MODE
           value: "no"
         {{- end }}
-        {{- if .Values.clusterSecret.enabled }}
-        - name: REDAN_CLUSTER_SECRET_FILE
-          value: /run/secrets/redan-cluster/secret
-        {{- end }}
-        {{- if $peerTls }}
-        - name: REDAN_PEER_TLS_CERT
-          value: /run/secrets/redan-peer-tls/tls.crt
-        - name: REDAN_PEER_TLS_KEY
-          value: /run/secrets/redan-peer-tls/tls.key
-        - name: REDAN_PEER_TLS_CA
-          value: /run/secrets/redan-peer-tls/ca.crt
-        {{- end }}
+        {{- include "redan.credentialEnv" . | nindent 8 }}
         {{- if $clientTls }}
         - name: REDAN_RESP_TLS_ADDR
           value: "[::]:6380"
@@ -234,16 +219,7 @@ spec:
           mountPath: /run/secrets/redan-users
           readOnly: true
         {{- end }}
-        {{- if .Values.clusterSecret.enabled }}
-        - name: cluster-secret
-          mountPath: /run/secrets/redan-cluster
-          readOnly: true
-        {{- end }}
-        {{- if $peerTls }}
-        - name: peer-tls
-          mountPath: /run/secrets/redan-peer-tls
-          readOnly: true
-        {{- end }}
+        {{- include "redan.credentialMounts" . | nindent 8 }}
         {{- if $clientTls }}
         - name: client-tls
           mountPath: /run/secrets/redan-tls
@@ -283,28 +259,7 @@ spec:
         claimName: {{ . }}
         readOnly: true
     {{- end }}
-    {{- if .Values.clusterSecret.enabled }}
-    - name: cluster-secret
-      secret:
-        secretName: {{ include "redan.clusterSecret" . }}
-        defaultMode: 0440
-        items:
-          - key: {{ .Values.clusterSecret.secretKey }}
-            path: secret
-    {{- end }}
-    {{- with $peerTls }}
-    - name: peer-tls
-      secret:
-        secretName: {{ . }}
-        defaultMode: 0440
-        items:
-          - key: tls.crt
-            path: tls.crt
-          - key: tls.key
-            path: tls.key
-          - key: ca.crt
-            path: ca.crt
-    {{- end }}
+    {{- include "redan.credentialVolumes" (list . false) | nindent 4 }}
     {{- with .Values.clientTls }}
     {{- if $clientTls }}
     - name: client-tls

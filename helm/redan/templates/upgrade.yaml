@@ -14,21 +14,40 @@ metadata:
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 300
+  initContainers:
+    - name: credentials
+      command: [python, -c, {{ .Files.Get "files/check_credentials.py" | toJson }}]
+      args:
+        {{- include "redan.releaseArgs" . | nindent 8 }}
+        {{- if eq .Values.peerTls.issuedBy "certManager" }}
+        - --issued-later
+        {{- end }}
+      resources:
+        {{- include "redan.shortResources" . | nindent 8 }}
+      env: {{ print (include "redan.callerEnv" .) (include "redan.credentialEnv" .) | fromYamlArray | toJson }}
+      volumeMounts: {{ print (include "redan.callerMounts" .) (include "redan.credentialMounts" .) | fromYamlArray | toJson }}
   containers:
     - name: check
       command: [python, -c, {{ .Files.Get "files/prepare.py" | toJson }}]
       args:
         - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
-        - --name={{ include "redan.fullname" . }}
-        - --domain={{ include "redan.domain" . }}
-        - --replicas={{ .Values.replicaCount }}
-        - --port={{ include "redan.callerPort" . }}
-        {{- if .Values.auth.enabled }}
-        - --password-file=/run/secrets/redan/password
-        {{- end }}
+        {{- include "redan.releaseArgs" . | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
-  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
+      env: {{ include "redan.callerEnv" . | fromYamlArray | toJson }}
+      volumeMounts: {{ include "redan.callerMounts" . | fromYamlArray | toJson }}
+  # A missing Secret is reported by the check, and does not keep this pod from starting.
+  volumes: {{ print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray | toJson }}
+{{- end }}
+
+{{- define "redan.releaseArgs" -}}
+- --name={{ include "redan.fullname" . }}
+- --domain={{ include "redan.domain" . }}
+- --replicas={{ .Values.replicaCount }}
+- --port={{ include "redan.callerPort" . }}
+{{- if .Values.auth.enabled }}
+- --password-file=/run/secrets/redan/password
+{{- end }}
 {{- end }}
 
 {{- /* Bad settings at an install would stop all pods, and no rolling update gets past a pod without a majority. */}}
@@ -55,6 +74,7 @@ name: {{ include "redan.fullname" (index . 0) }}-{{ index . 1 }}
 namespace: {{ (index . 0).Release.Namespace }}
 labels:
   {{- include "redan.labels" (list (index . 0) "task") | nindent 2 }}
+  redan/task: {{ index . 1 }}
 annotations:
   helm.sh/hook: {{ index . 2 }}
   # After the secrets, which the check needs.

@@ -1,0 +1,86 @@
+{{- /* The credentials with which a node meets the others, and those that it accepts besides during a rotation. The check
+before an upgrade gets them too, to try them on the running nodes. The password itself is in redan.callerVolumes. */ -}}
+
+{{- /* A list of volumes. `files` has the key, the file name and the variable of each file; `optional` a switch's variable. */ -}}
+{{- define "redan.credentials" -}}
+{{- with .Values.auth }}
+{{- if and .enabled .alternateSecret }}
+- name: alternate-password
+  path: /run/secrets/redan-alternate
+  secret: {{ .alternateSecret | quote }}
+  files: [[{{ .secretKey | quote }}, password, REDAN_REQUIREPASS_ALTERNATE_FILE]]
+{{- end }}
+{{- end }}
+{{- with .Values.clusterSecret }}
+{{- if .enabled }}
+- name: cluster-secret
+  path: /run/secrets/redan-cluster
+  secret: {{ include "redan.clusterSecret" $ | quote }}
+  files: [[{{ .secretKey | quote }}, secret, REDAN_CLUSTER_SECRET_FILE]]
+  optional: {{ if .optional }}REDAN_CLUSTER_SECRET_OPTIONAL{{ end }}
+{{- if .alternateSecret }}
+- name: alternate-cluster-secret
+  path: /run/secrets/redan-cluster-alternate
+  secret: {{ .alternateSecret | quote }}
+  files: [[{{ .secretKey | quote }}, secret, REDAN_CLUSTER_SECRET_ALTERNATE_FILE]]
+{{- end }}
+{{- end }}
+{{- end }}
+{{- with include "redan.peerTlsSecret" . }}
+- name: peer-tls
+  path: /run/secrets/redan-peer-tls
+  secret: {{ quote . }}
+  files: [[tls.crt, tls.crt, REDAN_PEER_TLS_CERT], [tls.key, tls.key, REDAN_PEER_TLS_KEY], [ca.crt, ca.crt, REDAN_PEER_TLS_CA]]
+  optional: {{ if $.Values.peerTls.optional }}REDAN_PEER_TLS_OPTIONAL{{ end }}
+{{- with $.Values.peerTls.alternateSecret }}
+- name: alternate-peer-tls
+  path: /run/secrets/redan-peer-tls-alternate
+  secret: {{ quote . }}
+  files: [[ca.crt, ca.crt, REDAN_PEER_TLS_CA_ALTERNATE]]
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "redan.credentialEnv" -}}
+{{- if .Values.auth.enabled }}
+- name: REDAN_REQUIREPASS_FILE
+  value: /run/secrets/redan/password
+{{- end }}
+{{- range $volume := include "redan.credentials" . | fromYamlArray }}
+{{- range .files }}
+- name: {{ index . 2 }}
+  value: {{ $volume.path }}/{{ index . 1 }}
+{{- end }}
+{{- with .optional }}
+- name: {{ . }}
+  value: "yes"
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "redan.credentialMounts" -}}
+{{- range include "redan.credentials" . | fromYamlArray }}
+- name: {{ .name }}
+  mountPath: {{ .path }}
+  readOnly: true
+{{- end }}
+{{- end -}}
+
+{{- /* Takes (list CONTEXT MAY-BE-MISSING). */ -}}
+{{- define "redan.credentialVolumes" -}}
+{{- $mayBeMissing := index . 1 -}}
+{{- range include "redan.credentials" (index . 0) | fromYamlArray }}
+- name: {{ .name }}
+  secret:
+    secretName: {{ .secret | quote }}
+    defaultMode: 0440
+    {{- if $mayBeMissing }}
+    optional: true
+    {{- end }}
+    items:
+      {{- range .files }}
+      - key: {{ index . 0 | quote }}
+        path: {{ index . 1 }}
+      {{- end }}
+{{- end }}
+{{- end -}}
