@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.kubernetes.namespace import SECONDS_MAX, Namespace, StepFailed
+from tests.kubernetes.namespace import SECONDS_MAX, Namespace, expect
 from tests.kubernetes.release import Release, is_ready
 
 LOAD = ("kubectl", "exec", "--stdin", "clients", "--", "python", "-c", Path(__file__).with_name("load.py").read_text())
@@ -89,8 +89,7 @@ class Drill:
 
             try:
                 send(json.dumps(task))
-                if clients.stdout.readline() != "writing\n":
-                    raise StepFailed("the clients did not start")
+                expect(clients.stdout.readline() == "writing\n", "the clients did not start")
                 # Load before and after the action, so that a pause at either end is measured in full.
                 time.sleep(0.5)
                 yield send
@@ -99,10 +98,15 @@ class Drill:
             finally:
                 clients.kill()
         print(f"  {action}: " + "\n    ".join(summary(written, is_planned)), flush=True)
-        if not all(written["acknowledged"].values()):
-            raise StepFailed("a client was never served")
+        expect(all(written["acknowledged"].values()), "a client was never served")
         release.acknowledged += [key for writes in written["acknowledged"].values() for _, key in writes]
         self.check_writes()
+
+    def accepts(self, password: str) -> bool:
+        task = {"read": {"hosts": {"the Service": self.release.host}, "password": password, "keys": []}}
+        ended = self.release.namespace.attempt(shlex.join(LOAD), json.dumps(task) + "\n")
+        expect(ended.returncode == 0 or "WRONGPASS" in ended.stderr, ended.stderr)
+        return ended.returncode == 0
 
     def check_writes(self) -> None:
         release = self.release
@@ -110,6 +114,5 @@ class Drill:
         task = {"hosts": hosts | {"the Service": release.host}, "password": release.password()}
         asked = json.dumps({"read": task | {"keys": release.acknowledged}})
         for name, missing in json.loads(release.namespace.run(shlex.join(LOAD), asked + "\n")).items():
-            if missing:
-                raise StepFailed(f"{name} lacks {len(missing)} acknowledged writes, such as {missing[:5]}")
+            expect(not missing, f"{name} lacks {len(missing)} acknowledged writes, such as {missing[:5]}")
         print(f"    all {len(release.acknowledged)} acknowledged writes are on {len(hosts)} ready pods", flush=True)

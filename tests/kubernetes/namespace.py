@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -20,6 +21,11 @@ SECONDS_MAX = 300
 
 class StepFailed(Exception):  # noqa: N818
     pass
+
+
+def expect(condition: object, complaint: str) -> None:
+    if not condition:
+        raise StepFailed(complaint)
 
 
 def wait_until(condition: Callable[[], object], what: str):
@@ -37,8 +43,7 @@ class Namespace:
         self.name = f"redan-drill-{secrets.token_hex(3)}"
         self.folder = folder / self.name
         """The working directory of commands; it also gets their log."""
-        (self.folder / "helm").mkdir(parents=True)
-        (self.folder / "helm" / "redan").symlink_to(ROOT / "helm" / "redan")
+        shutil.copytree(ROOT / "helm" / "redan", self.folder / "helm" / "redan")
         # HELM_KUBEAPISERVER and the like would take precedence over the kubeconfig.
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("HELM_")}
         self.environment["KUBECONFIG"] = str(kubeconfig)

@@ -6,7 +6,7 @@ import base64
 import json
 import re
 
-from tests.kubernetes.namespace import ROOT, SECONDS_MAX, Namespace, wait_until
+from tests.kubernetes.namespace import ROOT, SECONDS_MAX, Namespace, expect, wait_until
 
 README = ROOT / "helm" / "redan" / "README.md"
 NODES = "--selector app.kubernetes.io/instance=keys,app.kubernetes.io/component=node"
@@ -84,7 +84,7 @@ class Release:
         return wait_until(lambda: self.status().get("leader"), "a leader")
 
     def wait_until_healthy(self, replicas: int) -> None:
-        """Wait until exactly so many pods exist, of the newest revision and ready, and they are the voters."""
+        """Wait until exactly so many pods exist, of the newest revision and ready. They have to be the voters."""
         names = {f"{self.name}-redan-{ordinal}" for ordinal in range(replicas)}
 
         def is_rolled_out() -> bool:
@@ -97,11 +97,8 @@ class Release:
                 and all(map(is_ready, pods.values()))
             )
 
-        def do_all_vote() -> bool:
-            nodes = self.status().get("nodes", ())
-            return {node["name"] for node in nodes} == names and all(
-                node.get("voter") and not node.get("quarantined") for node in nodes
-            )
-
         wait_until(is_rolled_out, f"{replicas} ready pods of the newest revision")
-        wait_until(do_all_vote, f"{replicas} voters and no other member")
+        # No waiting for the votes: the disruption budget counts a pod as soon as it is ready.
+        nodes = wait_until(self.status, "the status")["nodes"]
+        votes = {node["name"]: node.get("voter") and not node.get("quarantined") for node in nodes}
+        expect(votes == dict.fromkeys(names, True), f"{replicas} pods are ready, but the votes are {votes}")

@@ -7,7 +7,7 @@ import re
 import shlex
 
 from tests.kubernetes.drill import Drill
-from tests.kubernetes.namespace import ROOT, SECONDS_MAX, StepFailed, wait_until
+from tests.kubernetes.namespace import ROOT, SECONDS_MAX, expect, wait_until
 from tests.kubernetes.release import NODES, QUICK, Release, documented, image_values, is_ready
 
 RELEASED = "b11048f"
@@ -16,17 +16,13 @@ STEPS = {}
 # Read on import, so that test_drill.py notices when a section gets more or fewer code blocks.
 GROW_TO_FIVE, SHRINK_TO_THREE = documented("Grow and shrink")
 _, RECOVER = documented("Recover from a lost majority")
+ADD_PASSWORD, DROP_PASSWORD, CHANGE_SECRET, TURN_ON_TLS, CHANGE_CA = documented("Rotate credentials")
 BACK_UP, _, RESTORE = documented("Back up and restore")
 
 
 def step(function):
     STEPS[function.__name__.replace("_", "-")] = function
     return function
-
-
-def expect(condition: object, complaint: str) -> None:
-    if not condition:
-        raise StepFailed(complaint)
 
 
 def containers_of(release: Release) -> dict[str, str]:
@@ -146,46 +142,41 @@ def bad_upgrade(drill: Drill) -> None:
         wait_until(has_crashed, "the first pod to crash")
     del before["keys-redan-2"]
     expect(before.items() <= containers_of(release).items(), "the bad setting reached a second pod")
-    with drill.under_writes("an old pod is deleted meanwhile, and returns with the old settings", is_planned=False):
-        release.namespace.run("kubectl delete pod keys-redan-0")
+    with drill.under_writes("an old pod's container restarts meanwhile, with the old settings", is_planned=False):
+        release.namespace.run("kubectl exec keys-redan-0 -- sh -c 'kill 1'")
+        wait_until(lambda: containers_of(release)["keys-redan-0"] != before["keys-redan-0"], "a new container")
         wait_until(lambda: sum(map(is_ready, release.pods().values())) == 2, "two ready pods")
     with drill.under_writes("repair"):
         release.upgrade("--set settings.heartbeat_interval_ms=50")
         release.wait_until_healthy(3)
 
 
-def upgrade_in_turn(release: Release, *changes: str) -> None:
-    for values in changes:
-        release.upgrade(f"--set {values}")
-        release.wait_until_healthy(3)
-
-
 @step
 def password(drill: Drill) -> None:
     release = drill.running(3)
+    old = release.password()
     with drill.under_writes("change the password") as switch_clients:
-        upgrade_in_turn(release, "auth.alternateSecret=pw2")
-        switch_clients(release.password_in("pw2"))
-        upgrade_in_turn(release, "auth.existingSecret=pw2,auth.alternateSecret=")
+        release.follow(ADD_PASSWORD)
+        switch_clients(release.password_in("keys-password-2"))
+        release.follow(DROP_PASSWORD)
+    expect(not drill.accepts(old), "the old password is still accepted")
 
 
 @step
 def cluster_secret(drill: Drill) -> None:
     release = drill.running(3)
     with drill.under_writes("change the cluster secret"):
-        upgrade_in_turn(
-            release,
-            "clusterSecret.alternateSecret=cs2",
-            "clusterSecret.existingSecret=cs2,clusterSecret.alternateSecret=",
-        )
+        release.follow(CHANGE_SECRET)
 
 
 @step
 def peer_tls(drill: Drill) -> None:
     release = drill.running(3)
-    with drill.under_writes("turn on TLS between nodes"):
+    with drill.under_writes("turn on peer TLS; doing so in one upgrade is refused"):
         expect_refusal(release, "--set peerTls.issuedBy=selfSigned")
-        upgrade_in_turn(release, "peerTls.issuedBy=selfSigned,peerTls.optional=true", "peerTls.optional=false")
+        release.follow(TURN_ON_TLS)
+    with drill.under_writes("change the CA of peer TLS"):
+        release.follow(CHANGE_CA)
 
 
 @step
