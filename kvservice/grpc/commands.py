@@ -37,6 +37,14 @@ DURATION_SECONDS_MAX: Final = 315_576_000_000
 NANOS_MAX: Final = 999_999_999
 
 
+def needs_connection(args: Args, table: CommandTable) -> bool:
+    """Return whether a command reads or changes the state of the caller's connection."""
+    name = args[0].upper()
+    return name in table.connection_names or (
+        name == b"CLIENT" and len(args) > 1 and args[1].upper() not in CLIENT_SUBCOMMANDS
+    )
+
+
 def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | None:
     """Return why a command cannot be part of a call, or None."""
     if not args:
@@ -44,9 +52,7 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
     name = args[0].upper()
     if table.is_internal(name):
         return unknown_command(args)  # internal commands are hidden from clients
-    if name in table.connection_names or (
-        name == b"CLIENT" and len(args) > 1 and args[1].upper() not in CLIENT_SUBCOMMANDS
-    ):
+    if needs_connection(args, table):
         shown = b" ".join(args[:2] if name == b"CLIENT" else args[:1])[:64].decode("utf-8", "replace")
         hint = "; set the field database" if name == b"SELECT" else ""
         return RequestError(f"'{shown}' is about a connection, and a call is none{hint}")

@@ -81,11 +81,7 @@ async def run_command(call: Call, body: CommandRequest) -> CommandResult:
     """
     call.select(body.db)
     _check_count([body.command])
-    args = _checked(call, body.command)
-    try:
-        reply = await call.run(*args)
-    except RequestError as error:
-        raise _error_of(call, args, error) from None
+    reply = await reply_of(call, checked(call, [*map(from_json, body.command)]))
     return CommandResult(_converted(call, reply))
 
 
@@ -106,6 +102,14 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
     return TransactionResult(has_held, _converted(call, replies))
 
 
+async def reply_of(call: Call, args: Args) -> Reply:
+    """Run a checked command and return its reply, or raise its error."""
+    try:
+        return await call.run(*args)
+    except RequestError as error:
+        raise _error_of(call, args, error) from None
+
+
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
     """Return the error to report. A failed script is marked as possibly applied: as in Redis, its writes stay."""
     if call.replica.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
@@ -118,9 +122,8 @@ def _check_count(commands: list[Command]) -> None:
         raise HttpError(413, "TOO_LARGE", f"The request has {count} arguments, allowed are {ARGUMENTS_MAX}.")
 
 
-def _checked(call: Call, command: Command) -> Args:
-    """Convert a command to its arguments, and check that this request may run it. Raises RequestError."""
-    args = [from_json(argument) for argument in command]
+def checked(call: Call, args: Args) -> Args:
+    """Return a command if this request may run it. Raises RequestError."""
     name = args[0].upper()
     if name in call.replica.table.connection_names:
         hint = {b"SELECT": "; set the field db", b"MULTI": "; use /v1/transaction"}.get(name, "")
@@ -132,7 +135,7 @@ def _checked(call: Call, command: Command) -> Args:
 
 
 def _branch(call: Call, commands: list[Command], field: str) -> list[Args]:
-    branch = [_checked(call, command) for command in commands]
+    branch = [checked(call, [*map(from_json, command)]) for command in commands]
     for position, args in enumerate(branch):
         spec = call.replica.table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:

@@ -25,7 +25,7 @@ ERRORS: Final = {
     401: "NOAUTH, WRONGPASS: the password is missing or wrong.",
     403: "NOPERM: the user lacks permission. DENIED: remote clients need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
-    409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP.",
+    409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP, NOT_CONFIRMED.",
     413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
     421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",

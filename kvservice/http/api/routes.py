@@ -13,7 +13,7 @@ from typing import Any, Final, get_type_hints
 
 from msgspec import Struct
 
-from kvservice.http.api import commands, listing, reading, status, writing
+from kvservice.http.api import command_line, commands, listing, reading, status, writing
 
 
 @dataclass
@@ -60,6 +60,7 @@ ROUTES: Final = (
     Route("Keys", "GET", "/v1/survey", status.get_survey),
     Route("Commands", "POST", "/v1/command", commands.run_command, {"command": ["ECHO", "hello"]}),
     Route("Commands", "POST", "/v1/transaction", commands.run_transaction, _TRANSACTION),
+    Route("Commands", "POST", "/v1/line", command_line.run_line, {"line": 'ECHO "hello world"'}),
     Route("Cluster", "GET", "/v1/cluster", status.get_cluster, is_open=True),
     Route("Cluster", "GET", "/v1/members", status.get_members, is_open=True),
     Route("Cluster", "GET", "/v1/history", status.get_history, is_open=True),

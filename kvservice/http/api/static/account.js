@@ -1,9 +1,9 @@
 // Signing in, and what a page shows when the node refuses to answer.
 
-import { authenticate } from "./api.js";
+import { authenticate, get } from "./api.js";
 import { printable } from "./bytes.js";
 import { ask, lineField } from "./dialogs.js";
-import { button, draw, h } from "./dom.js";
+import { button, byId, draw, h } from "./dom.js";
 
 let onSignIn;
 
@@ -30,6 +30,16 @@ async function signIn() {
     }
   }
   if (await ask({ title: "Sign in", fields, action: "Sign in", submit })) onSignIn?.();
+}
+
+// Fills a select element with the databases. `chosen` returns the current one, which may change during the request.
+export async function drawDatabases(id, chosen) {
+  byId(id).value = chosen();
+  // The page shows the error of its own request.
+  const identity = await get("whoami").catch(() => null);
+  const option = (_, number) => h("option", { value: number }, `db ${number}`);
+  draw(id, Array.from({ length: identity?.databases ?? 1 }, option));
+  byId(id).value = chosen();
 }
 
 export function refusal(error) {

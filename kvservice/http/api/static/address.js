@@ -1,4 +1,4 @@
-// The address of what is shown, which can be sent to a colleague: #now, #keys/PREFIX?db=1, #key/NAME?db=1.
+// The address of what is shown, which can be sent to a colleague: #now, #keys/SEARCH?db=1, #key/NAME?db=1.
 
 import { fromUrl, inUrl } from "./bytes.js";
 

@@ -20,7 +20,10 @@ export function fromHex(text) {
   const digits = text.replace(/\s/g, "");
   if (digits.length % 2 || /[^0-9a-f]/i.test(digits))
     throw new Error("Write two hex digits for each byte, such as 0a ff.");
-  const bytes = (digits.match(/../g) ?? []).map((pair) => parseInt(pair, 16));
+  return fromBytes((digits.match(/../g) ?? []).map((pair) => parseInt(pair, 16)));
+}
+
+export function fromBytes(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes));
   } catch {

@@ -6,6 +6,7 @@ import { addressOf, currentAddress, go } from "./address.js";
 import { call, url } from "./api.js";
 import { showBackups } from "./backups.js";
 import { drawCharts } from "./charts.js";
+import { showCommands, startCommands } from "./commands.js";
 import { byId } from "./dom.js";
 import { setNodeTime } from "./format.js";
 import { showKeys, startKeys } from "./keys.js";
@@ -16,7 +17,13 @@ const PAGE_POLL_MS = 5000;
 const SILENCE_MS = 5000;
 
 // Each resolves to whether it should be refreshed. Polling a refused request would fill ACL LOG.
-const PAGES = { now: showHistory, keys: showKeys, activity: showActivity, backups: showBackups };
+const PAGES = {
+  now: showHistory,
+  keys: showKeys,
+  commands: showCommands,
+  activity: showActivity,
+  backups: showBackups,
+};
 
 let cluster = null;
 let visits = 0;
@@ -72,6 +79,7 @@ for (const link of document.querySelectorAll("nav a")) {
 }
 startAccount(showPage);
 startKeys();
+startCommands();
 addEventListener("hashchange", showPage);
 const firstAnswer = showCluster();
 showPage();

@@ -36,13 +36,21 @@ export function copyable(command) {
 
 // Shows a form until `submit` succeeds or the user leaves it, and resolves to whether it succeeded.
 // After an error the form stays open with what was typed. A dangerous form starts with the focus on the safe button.
-export function ask({ title, text, fields = [], action, isDangerous = false, submit }) {
+// `override` is { action, submit }: a second button, which is offered only after an error that `isConflict`.
+export function ask({ title, text, fields = [], action, isDangerous = false, leave, submit, override }) {
   const problem = h("p.problem", { role: "alert" });
   const confirm = h(isDangerous ? "button.danger" : "button", null, action);
-  const cancel = button(isDangerous ? "Keep it" : "Cancel", () => dialog.close(), {
+  const cancel = button(leave ?? (isDangerous ? "Keep it" : "Cancel"), () => dialog.close(), {
     class: "quiet",
     autofocus: isDangerous,
   });
+  // It is not where the first button was, so that a double click cannot press both.
+  const anyway =
+    override &&
+    button(override.action, ({ target }) => target.form.reportValidity() && send(override.submit, target), {
+      class: "danger far",
+      hidden: true,
+    });
   const dialog = h(
     "dialog",
     { "aria-labelledby": "dialog-title" },
@@ -53,32 +61,41 @@ export function ask({ title, text, fields = [], action, isDangerous = false, sub
       text && h("p", null, text),
       fields.map((field) => field.element),
       problem,
-      h("p.row", null, confirm, cancel),
+      h("p.row", null, confirm, cancel, anyway),
     ),
   );
   let submitting = null;
 
-  async function attempt() {
+  async function attempt(write) {
     try {
-      await submit(...fields.map((field) => field.read()));
+      await write(...fields.map((field) => field.read()));
       dialog.close("done");
       return true;
     } catch (error) {
       if (dialog.open) problem.textContent = outcomeOf(error);
       else notice(outcomeOf(error), "failed");
+      if (anyway && error.isConflict) {
+        anyway.hidden = false;
+        confirm.hidden = true; // it would fail again
+        cancel.focus();
+      }
       return false;
     }
   }
 
-  async function onsubmit(event) {
+  function onsubmit(event) {
     event.preventDefault();
+    send(submit, confirm);
+  }
+
+  async function send(write, pressed) {
     if (submitting) return;
     problem.textContent = "";
-    confirm.ariaDisabled = "true";
-    submitting = attempt();
+    pressed.ariaDisabled = "true";
+    submitting = attempt(write);
     await submitting;
     submitting = null;
-    confirm.ariaDisabled = null;
+    pressed.ariaDisabled = null;
   }
 
   byId("notice").replaceChildren(); // an earlier "Saved" must not be read as this dialog's

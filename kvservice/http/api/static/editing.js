@@ -1,5 +1,5 @@
 // The dialogs that change keys. Each change is one transaction, conditional on the data still being what the page
-// shows, so it never overwrites a concurrent write.
+// shows, so it never overwrites a concurrent write unless the user is told and insists.
 
 import { ApiError, url, writer } from "./api.js";
 import { printable } from "./bytes.js";
@@ -11,18 +11,39 @@ import { TYPES, entryName, scoreField } from "./types.js";
 const CHANGED = "Somebody else has changed this since it was loaded. Close this dialog to see its current state.";
 const KEY_CHANGED =
   "Somebody else has changed this key, or it was loaded too long ago. Close this dialog to see its current state.";
+const NO_VERSION = "The console cannot check whether this key has changed. That needs the GET permission.";
 const GONE = "The key no longer exists.";
 
 // `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
 function change(db, { transaction, conflict = CHANGED, ...form }) {
   const write = writer();
+  return ask({ action: "Save", ...form, submit: (...values) => transact(write, db, transaction(...values), conflict) });
+}
+
+// Changes a whole key if its version is the same. A key that is written all the time never passes that check, so
+// after a conflict the button `anyway` sends the same command without it.
+function changeKey({ db, key, version }, { command, anyway, ...form }) {
+  const write = writer();
   async function submit(...values) {
-    const { succeeded, replies } = await write("POST", url("transaction"), { db, ...transaction(...values) });
-    if (!succeeded) throw new ApiError({ message: conflict, applied: "no" });
-    const failed = replies.find((reply) => reply?.error);
-    if (failed) throw new ApiError(failed.error);
+    if (version === undefined) throw conflictError(NO_VERSION);
+    await transact(write, db, { compare: [{ key, version }], commands: [command(...values)] }, KEY_CHANGED);
   }
-  return ask({ action: "Save", ...form, submit });
+  async function insist(...values) {
+    const args = command(...values);
+    const [reply] = await transact(write, db, { commands: [args] });
+    if (args[0] === "EXPIRE" && reply === 0) throw new ApiError({ message: GONE, applied: "no" });
+  }
+  return ask({ ...form, submit, override: { action: anyway, submit: insist } });
+}
+
+const conflictError = (message) => Object.assign(new ApiError({ message, applied: "no" }), { isConflict: true });
+
+async function transact(write, db, transaction, conflict) {
+  const { succeeded, replies } = await write("POST", url("transaction"), { db, ...transaction });
+  if (!succeeded) throw conflictError(conflict);
+  const failed = replies.find((reply) => reply?.error);
+  if (failed) throw new ApiError(failed.error);
+  return replies;
 }
 
 // Members of sets and entries of streams never change, so they have no digest.
@@ -30,9 +51,6 @@ function unchanged({ key, type }, entry) {
   const [part] = TYPES[type].parts;
   return entry.digest ? [{ key, [part]: entry[part], digest: entry.digest }] : [];
 }
-
-// A key comes without a version if the user may not read it. The node then refuses the comparison, and says why.
-const unchangedKey = ({ key, version = 0 }) => [{ key, version }];
 
 function expiryField(ttlMs) {
   const value = ttlMs && Math.ceil(ttlMs / 1000);
@@ -88,28 +106,28 @@ export function editString({ db, key, value, digest }) {
   });
 }
 
-export function changeExpiry({ db, key, ttl_ms: ttlMs, version }) {
-  return change(db, {
+export function changeExpiry(opened) {
+  const { key, ttl_ms: ttlMs } = opened;
+  return changeKey(opened, {
     title: `Expiry of ${printable(key)}`,
     text: "Leave it empty to remove the expiry.",
     fields: [expiryField(ttlMs)],
-    conflict: KEY_CHANGED,
-    transaction: (seconds) => ({
-      compare: unchangedKey({ key, version }),
-      commands: [seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]],
-    }),
+    action: "Save",
+    anyway: "Save anyway",
+    command: (seconds) => (seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]),
   });
 }
 
-export function deleteKey({ db, key, type, length, version }) {
+export function deleteKey(opened) {
+  const { db, key, type, length } = opened;
   const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
-  return change(db, {
+  return changeKey(opened, {
     title: `Delete ${printable(key)}?`,
     text: `${TYPES[type].label} of ${content} in database ${db}. This cannot be undone.`,
     action: "Delete key",
     isDangerous: true,
-    conflict: KEY_CHANGED,
-    transaction: () => ({ compare: unchangedKey({ key, version }), commands: [["DEL", key]] }),
+    anyway: "Delete anyway",
+    command: () => ["DEL", key],
   });
 }
 

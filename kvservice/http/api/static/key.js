@@ -8,7 +8,8 @@ import { ENTRY_COLUMNS, shown } from "./cells.js";
 import { VERBATIM, notice } from "./dialogs.js";
 import { button, byId, draw, h, soft, table } from "./dom.js";
 import { addEntry, changeExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
-import { count, duration, indentedJson, size } from "./format.js";
+import { count, counted, duration, indentedJson, size } from "./format.js";
+import { groupsView, readGroups } from "./groups.js";
 import { TYPES, entryName } from "./types.js";
 
 // A longer value is cut and cannot be edited here: saving it would drop the rest.
@@ -54,9 +55,11 @@ async function load(cursor) {
   const earlier = cursor && asked.key.entries;
   try {
     const key = await read(asked, cursor);
+    const groups = key.type === "stream" && (await readGroups(asked.db, asked.name, asked.group));
     if (asked !== opened) return;
     if (earlier && key.type === asked.key.type) key.entries = [...earlier, ...key.entries];
     opened.key = { ...key, db: asked.db };
+    opened.groups = groups;
     opened.onLoad(asked.name, key);
     drawKey();
   } catch (error) {
@@ -98,7 +101,8 @@ function drawKey() {
     }
   }
   const expiry = key.ttl_ms === null ? "does not expire" : key.ttl_ms && `expires in ${duration(key.ttl_ms / 1000)}`;
-  const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry];
+  const groups = opened.groups.rows?.length && counted(opened.groups.rows.length, "consumer group");
+  const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry, groups];
   drawPane(
     soft(facts.filter(Boolean).join(", ")),
     h(
@@ -110,8 +114,31 @@ function drawKey() {
       button("Expiry", editing(changeExpiry, key)),
       button("Delete key", remove, { class: "danger far" }),
     ),
-    key.entries ? entriesView(key) : stringView(key),
+    opened.groups ? streamView(key) : key.entries ? entriesView(key) : stringView(key),
   );
+}
+
+// `views` has a function for each name. Returns the buttons that choose among them, and the result of the chosen one.
+function chosenView(views) {
+  const chosen = opened.view in views ? opened.view : Object.keys(views)[0];
+  const choose = (name) => () => {
+    opened.view = name;
+    drawKey();
+  };
+  const choice = (name) => button(name, choose(name), { "aria-pressed": String(name === chosen) });
+  return [Object.keys(views).map(choice), views[chosen]()];
+}
+
+function streamView(key) {
+  function choose(group) {
+    opened.group = group;
+    load();
+  }
+  const [buttons, view] = chosenView({
+    Entries: () => entriesView(key),
+    "Consumer groups": () => groupsView(opened.groups, choose),
+  });
+  return [h("p.row.views", { role: "group", "aria-label": "Show" }, buttons), view];
 }
 
 function stringView({ value, length, truncated }) {
@@ -121,19 +148,15 @@ function stringView({ value, length, truncated }) {
     ...(isText(value) && { Text: () => value }),
     Hex: () => hexDump(value, byId("key-pane").clientWidth < 680 ? 8 : 16),
   };
-  const chosen = opened.view in views ? opened.view : Object.keys(views)[0];
-  const choose = (name) => () => {
-    opened.view = name;
-    drawKey();
-  };
+  const [buttons, view] = chosenView(views);
   return [
     h(
       "p.row.views",
       { role: "group", "aria-label": "Show the value as" },
-      Object.keys(views).map((name) => button(name, choose(name), { "aria-pressed": String(name === chosen) })),
+      buttons,
       h("span.soft.far", null, `${size(length)} of ${isText(value) ? "text" : "binary data"}`),
     ),
-    h("pre", { tabindex: 0 }, views[chosen]()),
+    h("pre", { tabindex: 0 }, view),
     truncated && soft(`Only the first ${size(VALUE_BYTES_MAX)} are shown, so the value cannot be edited here.`),
   ];
 }

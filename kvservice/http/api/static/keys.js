@@ -1,34 +1,41 @@
 // The Keys page: the search and its results. key.js shows the selected key beside the list.
 
-import { refusal } from "./account.js";
+import { drawDatabases, refusal } from "./account.js";
 import { addressOf, currentAddress, go } from "./address.js";
 import { get } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
 import { shown } from "./cells.js";
-import { button, byId, draw, h, table } from "./dom.js";
+import { button, byId, draw, h, soft, table } from "./dom.js";
 import { addKey } from "./editing.js";
-import { count, duration, size } from "./format.js";
+import { count, counted, duration, size } from "./format.js";
 import { closeKey, openKey } from "./key.js";
+import { filterOf, searchFor, shorterPrefixes } from "./search.js";
 
 const PAGE_KEYS = 50;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys
+const SURVEY_POLL_MS = 2000;
+const PREFIXES_SHOWN = 20;
 const byName = new Intl.Collator("en", { numeric: true });
 
 // The current search. A late response to an earlier search updates only that search's own object.
 let search = null;
 
 export function startKeys() {
-  const submit = () => go(addressOf("keys", byId("prefix").value, Number(byId("db").value)));
+  function submit() {
+    // The box shows binary bytes as \xNN, which must not turn into these four characters.
+    const typed = byId("pattern").value;
+    go(addressOf("keys", typed === printable(search.text) ? search.text : typed, Number(byId("db").value)));
+  }
   byId("db").onchange = submit;
   byId("search").onsubmit = (event) => {
     event.preventDefault();
     submit();
   };
   byId("add-key").onclick = async () => {
-    const { db, prefix } = search;
-    const name = await addKey(db, prefix);
+    const { db, text, filter } = search;
+    const name = await addKey(db, filter.prefix);
     if (name === null) return;
-    find(db, prefix);
+    find(db, text);
     go(addressOf("key", name, db));
   };
 }
@@ -41,7 +48,7 @@ export function showKeys({ page, name, db }) {
   }
   if (search?.db !== db || search.error) find(db, "");
   drawList();
-  openKey({ db, name, back: addressOf("keys", search.prefix, db), onLoad: updateRow });
+  openKey({ db, name, back: addressOf("keys", search.text, db), onLoad: updateRow });
 }
 
 export function keyLink(name, db) {
@@ -50,57 +57,75 @@ export function keyLink(name, db) {
   return h("a", { href, "aria-current": href === addressOf(open.page, open.name, open.db) && "true" }, shown(name));
 }
 
-function find(db, prefix) {
-  search = { db, prefix, keys: [], examined: 0, cursor: "0" };
-  byId("prefix").value = printable(prefix);
-  loadMore(search);
-  drawChoices(search);
+async function find(db, text) {
+  const filter = filterOf(text);
+  // The list stops at a page of keys. The tally goes on, to count all that match and their longer prefixes.
+  const tally = { keys: 0, examined: 0, cursor: "0", prefixes: new Map(), hasAllPrefixes: true };
+  const asked = (search = { db, text, filter, isAll: filter.prefix === "", keys: [], examined: 0, cursor: "0", tally });
+  byId("pattern").value = printable(text);
+  drawDatabases("db", () => search.db);
+  await loadMore(asked);
+  if (asked.error || asked !== search) return;
+  if (asked.isAll) loadSurvey(asked);
+  // A list that is shorter than a page has examined as many keys as the tally would.
+  const needsCount = asked.cursor && asked.keys.length >= PAGE_KEYS && matches(asked) === undefined;
+  const needsPrefixes = filter.prefix && !asked.cursor && asked.keys.length > 1;
+  if (needsCount || needsPrefixes) countMore(asked);
 }
 
-// Errors are ignored here: the list works without the databases and prefixes, and shows its own error.
-async function drawChoices(asked) {
-  const { db } = asked;
-  const identity = await get("whoami").catch(() => null);
-  if (asked !== search) return;
-  draw(
-    "db",
-    Array.from({ length: identity?.databases ?? 1 }, (_, number) => h("option", { value: number }, `db ${number}`)),
-  );
-  byId("db").value = db;
-  const survey = identity && (await get("survey", { db }).catch(() => null));
-  if (asked !== search) return;
-  draw(
-    "prefixes",
-    survey?.prefixes.map(({ prefix, keys }) =>
-      h(
-        "a",
-        { href: addressOf("keys", prefix, db) },
-        printable(prefix),
-        h("span", null, count(keys), !survey.complete && "+"),
-      ),
-    ),
-  );
+// The node surveys the whole database in the background, however large it is. The list works without the result.
+async function loadSurvey(asked) {
+  for (let requests = 0; requests < REQUESTS_MAX && asked === search; requests += 1) {
+    asked.survey = await get("survey", { db: asked.db }).catch(() => null);
+    drawList();
+    if (!asked.survey || asked.survey.complete) return;
+    await new Promise((resolve) => setTimeout(resolve, SURVEY_POLL_MS));
+  }
 }
 
-async function loadMore(asked) {
-  if (asked.isLoading) return;
-  Object.assign(asked, { isLoading: true, error: null });
-  const wanted = asked.keys.length + PAGE_KEYS;
-  const needsMore = () => asked === search && asked.cursor && asked.keys.length < wanted;
+// Reads pages into `walk`, which is the search or its tally, while `needsMore` says so.
+async function scan(asked, walk, route, query, needsMore, add) {
+  if (walk.isLoading) return;
+  walk.isLoading = true;
+  asked.error = null;
   try {
-    for (let requests = 0; requests < REQUESTS_MAX && needsMore(); requests += 1) {
+    for (let requests = 0; requests < REQUESTS_MAX && asked === search && walk.cursor && needsMore(); requests += 1) {
       drawList();
-      const page = await get("keys", { db: asked.db, prefix: asked.prefix, cursor: asked.cursor, limit: PAGE_KEYS });
-      asked.keys.push(...page.keys);
-      asked.keys.sort((a, b) => byName.compare(printable(a.key), printable(b.key)));
-      asked.examined += page.examined;
-      asked.cursor = page.cursor;
+      const page = await get(route, { db: asked.db, ...asked.filter, ...query, cursor: walk.cursor });
+      add(page);
+      walk.examined += page.examined;
+      walk.cursor = page.cursor;
     }
   } catch (error) {
     asked.error = error;
   }
-  asked.isLoading = false;
+  walk.isLoading = false;
   drawList();
+}
+
+function loadMore(asked) {
+  const wanted = asked.keys.length + PAGE_KEYS;
+  function add({ keys, total }) {
+    asked.keys.push(...keys);
+    asked.keys.sort((a, b) => byName.compare(printable(a.key), printable(b.key)));
+    asked.total ??= total;
+  }
+  return scan(asked, asked, "keys", { limit: PAGE_KEYS }, () => asked.keys.length < wanted, add);
+}
+
+function countMore(asked) {
+  const { tally } = asked;
+  function add(page) {
+    tally.keys += page.keys;
+    tally.hasAllPrefixes &&= !page.has_more_prefixes;
+    for (const { prefix, keys } of page.prefixes) {
+      const id = inUrl(prefix);
+      tally.prefixes.set(id, { prefix, keys: keys + (tally.prefixes.get(id)?.keys ?? 0) });
+    }
+    // A prefix that is listed on one page may have been left out of another.
+    tally.isExact = !page.cursor && (tally.hasAllPrefixes || tally.cursor === "0");
+  }
+  return scan(asked, tally, "count", {}, () => true, add);
 }
 
 // `key` is null if it does not exist any more.
@@ -109,25 +134,79 @@ function updateRow(name, key) {
   drawList();
 }
 
-function progress({ keys, cursor, examined, prefix, isLoading }) {
-  if (isLoading) return "Searching…";
-  if (cursor) return `${count(keys.length)} found so far, ${count(examined)} scanned`;
-  if (keys.length) return `${count(keys.length)} found`;
-  return prefix ? "No key has this prefix. The search is case-sensitive." : "This database has no keys.";
+// Returns how many keys match, or undefined while that is not known.
+function matches({ keys, cursor, tally, isAll, total }) {
+  if (!cursor) return keys.length;
+  const number = tally.cursor ? (isAll ? total : undefined) : tally.keys;
+  return number === undefined ? undefined : Math.max(number, keys.length);
+}
+
+function summary(asked) {
+  const { keys, cursor, tally, total, filter, isAll } = asked;
+  const number = matches(asked);
+  if (asked.isLoading && !keys.length) return "Searching…";
+  if (number === 0 && isAll) return "This database has no keys.";
+  if (number === 0) return `No key ${filter.match ? "matches this pattern" : "has this prefix"}. Case matters.`;
+  if (number !== undefined) return `${cursor ? `${count(keys.length)} of ` : ""}${counted(number, "key")}`;
+  const known = Math.max(keys.length, tally.keys);
+  const examined = count(Math.max(asked.examined, tally.examined));
+  const found = known ? `${count(keys.length)} of at least ${counted(known, "key")}` : "No key found yet";
+  return `${found}. Searched ${examined}${total ? ` of ${count(total)}` : ""}.`;
+}
+
+function drawPrefixes({ db, text, filter, survey, tally, isAll }) {
+  const link = (prefix, ...content) => h("a", { href: addressOf("keys", searchFor(prefix), db) }, content);
+  const longer = survey?.prefixes ?? (filter.match ? [] : [...tally.prefixes.values()].filter(({ keys }) => keys > 1));
+  const isExact = survey ? survey.complete : tally.isExact;
+  draw(
+    "prefixes",
+    !isAll &&
+      h(
+        "p.shorter",
+        null,
+        link("", "All keys"),
+        shorterPrefixes(filter.prefix ?? "").map((prefix) => link(prefix, printable(prefix))),
+        h("b", null, printable(text)),
+      ),
+    longer.length > 0 &&
+      h(
+        "p",
+        null,
+        longer
+          .toSorted((a, b) => b.keys - a.keys || byName.compare(printable(a.prefix), printable(b.prefix)))
+          .slice(0, PREFIXES_SHOWN)
+          .map(({ prefix, keys }) => link(prefix, printable(prefix), h("span", null, count(keys), !isExact && "+"))),
+      ),
+  );
 }
 
 function drawList() {
-  const { keys, cursor, db, error } = search;
+  const { keys, cursor, db, error, tally, text, filter } = search;
   const columns = [
     ["Key", (key) => keyLink(key.key, db), "wide"],
     ["Type", (key) => key.type],
     ["Expires in", (key) => key.ttl_ms && duration(key.ttl_ms / 1000)],
     ["Size", (key) => key.bytes && size(key.bytes), "number"],
   ];
-  const more = cursor && search.examined > 0 && button("Show more", () => loadMore(search));
+  const number = matches(search);
+  const hasStarted = !error || search.examined > 0;
+  const canCount = number === undefined && keys.length >= PAGE_KEYS && !tally.isLoading;
+  const asPrefix = h("a", { href: addressOf("keys", searchFor(text), db) }, "Find keys that begin with this text");
+  const more =
+    cursor && search.examined > 0 && button(keys.length ? "Show more" : "Keep searching", () => loadMore(search));
+  drawPrefixes(search);
   draw(
     "found",
+    h(
+      "div.tally",
+      null,
+      h("p", { role: "status" }, hasStarted && summary(search)),
+      canCount && button("Keep counting", () => countMore(search), { class: "link" }),
+      cursor && keys.length > 0 && soft("Keys load in no particular order, so this sorted list has gaps."),
+      number === 0 && filter.match && asPrefix,
+    ),
     h("div", null, keys.length > 0 && table(columns, keys)),
-    error ? refusal(error) : h("p.row", null, h("span.soft", { role: "status" }, progress(search)), more),
+    h("p.row", null, more),
+    error && refusal(error),
   );
 }

@@ -65,6 +65,11 @@ def test_keys_of_every_type_are_edited_without_overwriting_anybody(node):
     play("editing", {"n1": node})
 
 
+def test_keys_are_searched_and_counted_groups_shown_and_commands_run(tmp_path):
+    with NodeProcess(tmp_path) as node:
+        play("operating", {"n1": node})
+
+
 def test_the_files_of_the_console_are_formatted():
     run(
         MODULES / ".bin/prettier",

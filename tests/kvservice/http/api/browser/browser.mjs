@@ -8,7 +8,11 @@ const require = createRequire(import.meta.url); // unlike import, it follows NOD
 const axe = require("axe-core");
 const TIMEOUT_MS = 60_000;
 
-export const SIZES = { phone: { width: 390, height: 844 }, desk: { width: 1280, height: 800 } };
+export const SIZES = {
+  narrow: { width: 320, height: 600 },
+  phone: { width: 390, height: 844 },
+  desk: { width: 1280, height: 800 },
+};
 export const nodes = JSON.parse(process.env.NODES);
 export const browser = await require("playwright-core").chromium.launch({
   executablePath: process.env.CHROMIUM,

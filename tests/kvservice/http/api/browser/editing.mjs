@@ -242,7 +242,7 @@ test("markup in a name stays text, and Enter alone deletes nothing", async () =>
 });
 
 test("a binary key in another database has an address", async () => {
-  await page.getByLabel("Database").selectOption("3");
+  await page.getByRole("combobox", { name: "Database" }).selectOption("3");
   await sees(page, "This database has no keys");
   await press("Add key");
   await field("Name as hex").check();

@@ -28,12 +28,12 @@ test("the keyboard moves the charts, and the focus survives a refresh", async ()
 test("keys are found by their prefix, page by page", async () => {
   await page.getByRole("link", { name: "Keys" }).click();
   await page.locator("#prefixes").getByText("session:").click();
-  await page.locator("#found:not(:has-text('order:'))").getByText("50 found so far").waitFor();
+  await page.locator("#found:not(:has-text('order:'))").getByText("50 of 60 keys").waitFor();
   await page.getByRole("button", { name: "Show more" }).click();
-  await sees(page, "60 found");
-  await page.getByLabel("Begins with").fill("session:1");
+  await sees(page, /^60 keys/);
+  await page.getByLabel("Prefix or pattern").fill("session:1");
   await page.keyboard.press("Enter");
-  await sees(page, "11 found");
+  await sees(page, /^11 keys/);
   await inspect(page, "keys");
 });
 

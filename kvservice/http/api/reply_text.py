@@ -1,0 +1,124 @@
+"""Prints a reply as `redis-cli -3` does in a terminal, except that printable UTF-8 is not escaped.
+
+Guarantees: the text has no control, invisible or direction-changing characters besides its line ends, and a quoted
+    string can be pasted back into a command. The work is bounded by the limits below, however large the reply is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from kvservice.protocol.encoding import format_double
+from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
+
+LINES_MAX: Final = 1000
+BYTES_MAX: Final = 64 * 1024
+"""For all strings of a reply together, before escaping."""
+DEPTH_MAX: Final = 20
+"""Only a script nests its reply deeper."""
+ESCAPES: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t", "\a": r"\a", "\b": r"\b", '"': r"\"", "\\": r"\\"}
+
+
+def printed(reply: Reply) -> tuple[str, bool]:
+    """Return the text of a reply, and whether a part of the reply was left out."""
+    printer = _Printer()
+    return "\n".join(printer.lines(reply, 0)), printer.is_truncated
+
+
+def _escaped(value: bytes, also: str = "") -> str:
+    text = value.decode("utf-8", "surrogateescape")
+    special = (one for one in set(text) if one in also or not one.isprintable())
+    return text.translate({ord(one): ESCAPES.get(one) or _in_hex(one) for one in special})
+
+
+def _in_hex(character: str) -> str:
+    return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+
+
+class _Printer:
+    def __init__(self) -> None:
+        self.is_truncated = False
+        self._lines_left = LINES_MAX
+        self._bytes_left = BYTES_MAX
+
+    def lines(self, reply: Reply, depth: int) -> list[str]:
+        match reply:
+            case Verbatim():
+                return self._verbatim(reply.text)
+            case dict():
+                return self._numbered(reply.items(), len(reply), "#", depth)
+            case MapReply():
+                return self._numbered(_pairs(reply), len(reply) // 2, "#", depth)
+            case PairsReply():
+                return self._numbered(map(list, _pairs(reply)), len(reply) // 2, ")", depth)
+            case list():
+                return self._numbered(reply, len(reply), "~" if isinstance(reply, SetReply) else ")", depth)
+        self._lines_left -= 1
+        return [self._scalar(reply)]
+
+    def _scalar(self, reply: Reply) -> str:
+        match reply:
+            case bytes():
+                return self._string(reply, '"')
+            case bool():
+                return "(true)" if reply else "(false)"
+            case int():
+                return f"(integer) {reply}"
+            case float():
+                return f"(double) {format_double(reply).decode()}"
+            case Status():
+                return self._string(reply.text)
+            case ErrorReply():
+                return f"(error) {self._string(reply.text)}"
+        assert reply is None or isinstance(reply, NullArray), f"a whole reply was due, not {type(reply)}"
+        return "(nil)"
+
+    def _string(self, value: bytes, quote: str = "") -> str:
+        start = self._start_of(value)
+        text = quote + _escaped(start, quote and '"\\') + quote
+        return text if len(start) == len(value) else f"{text}… ({len(value) - len(start):,} more bytes)"
+
+    def _start_of(self, value: bytes) -> bytes:
+        start = value[: self._bytes_left]
+        self._bytes_left -= len(start)
+        self.is_truncated |= len(start) < len(value)
+        return start
+
+    def _verbatim(self, text: bytes) -> list[str]:
+        lines = self._start_of(text).splitlines() or [b""]
+        shown = lines[: max(1, self._lines_left)]
+        self._lines_left -= len(shown)
+        self.is_truncated |= len(shown) < len(lines)
+        return [*map(_escaped, shown)]
+
+    def _numbered(
+        self, elements: Iterable[Reply | tuple[Reply, Reply]], count: int, mark: str, depth: int
+    ) -> list[str]:
+        if not count:
+            self._lines_left -= 1
+            return [{")": "(empty array)", "#": "(empty hash)", "~": "(empty set)"}[mark]]
+        lines: list[str] = []
+        width = len(str(count))
+        for number, element in enumerate(elements, 1):
+            if self._lines_left <= 0 or self._bytes_left <= 0 or depth == DEPTH_MAX:
+                self.is_truncated = True
+                self._lines_left -= 1
+                return [*lines, f"… ({count - number + 1:,} more)"]
+            inner = self._entry(*element, depth + 1) if isinstance(element, tuple) else self.lines(element, depth + 1)
+            lines.append(f"{number:{width}}{mark} {inner[0]}")
+            lines += [" " * (width + 2) + line for line in inner[1:]]
+        return lines
+
+    def _entry(self, key: Reply, value: Reply, depth: int) -> list[str]:
+        *before, name = self.lines(key, depth)
+        lines = self.lines(value, depth)
+        if len(lines) > 1:
+            return [*before, f"{name} =>", *lines]
+        self._lines_left += 1  # the key and the value share a line
+        return [*before, f"{name} => {lines[0]}"]
+
+
+def _pairs(flat: list[Reply]) -> Iterable[tuple[Reply, Reply]]:
+    in_turn = iter(flat)
+    return zip(in_turn, in_turn, strict=True)

@@ -1,0 +1,105 @@
+// The consumer groups of a stream: how far each has read, and the consumers and pending entries of the chosen one.
+
+import { refusal } from "./account.js";
+import { call, url } from "./api.js";
+import { inUrl, printable } from "./bytes.js";
+import { shown } from "./cells.js";
+import { button, h, mono, shortened, soft, table } from "./dom.js";
+import { count, duration } from "./format.js";
+
+const PAGE_PENDING = 50;
+const ROWS_MAX = 1000; // an application that never deletes its consumers leaves many thousands
+
+const CONSUMER_COLUMNS = [
+  ["Consumer", (consumer) => shown(consumer.name), "wide"],
+  ["Pending", (consumer) => count(consumer.pending), "number"],
+  ["Idle", (consumer) => duration(consumer.idle / 1000), "number"],
+];
+const PENDING_COLUMNS = [
+  ["ID", ([id]) => mono(id), "wide"],
+  ["Consumer", ([, consumer]) => shown(consumer)],
+  ["Idle", ([, , idleMs]) => duration(idleMs / 1000), "number"],
+  ["Deliveries", ([, , , deliveries]) => count(deliveries), "number"],
+];
+
+// Returns { rows } or { error }. The commands need different permissions, so each may be refused on its own.
+async function rowsOf(db, command, rowOf = (row) => row) {
+  try {
+    const { reply } = await call("POST", url("command"), { body: JSON.stringify({ db, command }) });
+    return { rows: reply.map((row) => rowOf(row)) };
+  } catch (error) {
+    return { error };
+  }
+}
+
+// `choice` is { name, pending }: the group to look into, and how many pending entries to read.
+export async function readGroups(db, key, { name, pending = PAGE_PENDING } = {}) {
+  const groups = await rowsOf(db, ["XINFO", "GROUPS", key], Object.fromEntries);
+  const chosen = name !== undefined && groups.rows?.find((group) => inUrl(group.name) === inUrl(name));
+  if (!chosen) return groups;
+  const [consumers, entries] = await Promise.all([
+    rowsOf(db, ["XINFO", "CONSUMERS", key, chosen.name], Object.fromEntries),
+    rowsOf(db, ["XPENDING", key, chosen.name, "-", "+", pending]),
+  ]);
+  return { ...groups, chosen, consumers, entries };
+}
+
+// `choose` is called with a new choice for readGroups.
+export function groupsView({ rows, error, chosen, consumers, entries }, choose) {
+  if (error) return refusal(error);
+  if (!rows.length) return h("p.row.soft", null, "This stream has no consumer groups.");
+  const chooser = (group) =>
+    button(shown(group.name), () => choose({ name: group.name }), {
+      class: "link",
+      "aria-current": group === chosen && "true",
+    });
+  const columns = [
+    ["Group", chooser],
+    ["Lag", (group) => (group.lag === null ? "unknown" : count(group.lag)), "number"],
+    ["Pending", (group) => count(group.pending), "number"],
+    ["Consumers", (group) => count(group.consumers), "number"],
+    ["Last delivered", (group) => mono(group["last-delivered-id"])],
+  ];
+  return h(
+    "div.groups",
+    null,
+    bounded(columns, rows),
+    soft("Lag: entries not yet delivered to the group. Pending: delivered, but not yet acknowledged."),
+    chosen
+      ? [
+          h("h3", null, `Consumers of ${printable(chosen.name)}`),
+          part(consumers, (all) =>
+            bounded(
+              CONSUMER_COLUMNS,
+              all.toSorted((a, b) => b.pending - a.pending || a.idle - b.idle),
+            ),
+          ),
+          h("h3", null, `Pending entries of ${printable(chosen.name)}`),
+          part(entries, (oldest) => pendingView(chosen, oldest, choose)),
+        ]
+      : h("p.row", null, "Choose a group to see its consumers and pending entries."),
+  );
+}
+
+const part = ({ rows, error }, view) => (error ? refusal(error) : rows.length ? view(rows) : soft("None."));
+
+function bounded(columns, rows) {
+  const first = rows.slice(0, ROWS_MAX);
+  const left = first.length < rows.length && soft(`${count(rows.length - first.length)} more are not shown.`);
+  return h("div", null, shortened(table(columns, first), first.length), left);
+}
+
+function pendingView({ name, pending }, oldest, choose) {
+  const wanted = Math.min(ROWS_MAX, oldest.length + PAGE_PENDING);
+  return h(
+    "div",
+    null,
+    table(PENDING_COLUMNS, oldest),
+    h(
+      "p.row",
+      null,
+      h("span.soft", null, `${count(oldest.length)} of ${count(Math.max(pending, oldest.length))}, oldest first`),
+      oldest.length < Math.min(pending, ROWS_MAX) && button("Show more", () => choose({ name, pending: wanted })),
+    ),
+  );
+}
