@@ -205,7 +205,7 @@ test-console: console-tools ## The HTTP API, and the console in headless Chromiu
 
 .PHONY: test-ecosystem
 test-ecosystem: debian-tools user-tools ## Packages that users' programs are made of, through the death of a leader
-	$(BIN)/python -m pytest -s -rs tests/system/test_packages.py tests/system/test_operator_tools.py $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
 test-helm: debian-tools chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool

@@ -1,0 +1,84 @@
+// The Node clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output.
+import { createRequire } from "node:module";
+import { createInterface } from "node:readline";
+
+const require = createRequire(`${process.env.PACKAGES}/`);
+const Redis = require("ioredis");
+const { createClient, TimeoutReadError } = require("redis");
+
+const [password, ...addresses] = process.argv.slice(2);
+const [{ host, port }, ...nodes] = addresses
+  .map((address) => address.split(":"))
+  .map(([host, port]) => ({ host, port: Number(port) }));
+
+const clients = {
+  ioredis() {
+    // begin snippet
+    const client = new Redis({
+      host,
+      port,
+      password,
+      connectTimeout: 2000,
+      commandTimeout: 5000,
+      socketTimeout: 5000,
+      autoResendUnfulfilledCommands: false,
+    });
+    client.on("error", (error) => console.error(error.message));
+    // end snippet
+    return client;
+  },
+
+  "ioredis/defaults": () => new Redis({ host, port, password }),
+
+  "ioredis/sentinel"() {
+    // begin snippet
+    const client = new Redis({
+      sentinels: nodes,
+      name: "mymaster",
+      sentinelPassword: password,
+      sentinelCommandTimeout: 2000,
+      password,
+      connectTimeout: 2000,
+      commandTimeout: 5000,
+      socketTimeout: 5000,
+      autoResendUnfulfilledCommands: false,
+    });
+    client.on("error", (error) => console.error(error.message));
+    // end snippet
+    return client;
+  },
+
+  async "node-redis"() {
+    // begin snippet
+    const client = createClient({
+      socket: { host, port, connectTimeout: 2000 },
+      password,
+      commandOptions: { timeout: 5000, rejectInFlight: true },
+      pingInterval: 1000,
+    });
+    client.on("error", (error) => {
+      console.error(error.message);
+      if (error instanceof TimeoutReadError) { // a ping was not answered
+        client.destroy();
+        client.connect().catch(console.error);
+      }
+    });
+    await client.connect();
+    // end snippet
+    return client;
+  },
+};
+
+const connected = {};
+
+async function increment(name, key) {
+  try {
+    connected[name] ??= await clients[name]();
+    console.log(key, String(await connected[name].incr(key)));
+  } catch (error) {
+    console.log(key, `${error instanceof Redis.ReplyError ? "ReplyError" : error.constructor.name}: ${error.message}`);
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) increment(...line.split(" "));
+process.exit();

@@ -1,0 +1,121 @@
+"""The Python clients of docs/connect.md. tests/system/test_connect.py describes the arguments, input and output."""
+# The snippets of the page end with an assignment.
+# ruff: noqa: RET504
+
+import asyncio
+import sys
+import threading
+from functools import cache
+
+import redis
+from glide import (
+    GlideClient,
+    GlideClientConfiguration,
+    GlideClusterClient,
+    GlideClusterClientConfiguration,
+    NodeAddress,
+    NodeDiscoveryMode,
+    ServerCredentials,
+)
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+password = sys.argv[1]
+(host, port), *nodes = [(address.split(":")[0], int(address.split(":")[1])) for address in sys.argv[2:]]
+loop = asyncio.new_event_loop()
+printing = threading.Lock()
+
+
+def redis_py():
+    # begin snippet
+    client = redis.Redis(
+        host=host,
+        port=port,
+        password=password,
+        socket_connect_timeout=2,
+        socket_timeout=5,
+        retry=Retry(NoBackoff(), 0),
+    )
+    # end snippet
+    return client
+
+
+def redis_py_sentinel():
+    # begin snippet
+    sentinel = redis.Sentinel(nodes, sentinel_kwargs={"password": password, "socket_timeout": 2})
+    client = sentinel.master_for(
+        "mymaster",
+        password=password,
+        socket_connect_timeout=2,
+        socket_timeout=5,
+        retry=Retry(NoBackoff(), 0),
+    )
+    # end snippet
+    return client
+
+
+async def glide():
+    # begin snippet
+    config = GlideClientConfiguration(
+        [NodeAddress(host, port)],
+        credentials=ServerCredentials(password),
+        request_timeout=5000,
+    )
+    client = await GlideClient.create(config)
+    # end snippet
+    return client
+
+
+async def glide_with_all_nodes(mode):
+    addresses = [NodeAddress(*node) for node in nodes]
+    config = GlideClientConfiguration(
+        addresses, credentials=ServerCredentials(password), request_timeout=5000, node_discovery_mode=mode
+    )
+    return await GlideClient.create(config)
+
+
+async def glide_cluster():
+    # begin snippet
+    config = GlideClusterClientConfiguration(
+        [NodeAddress(*node) for node in nodes],
+        credentials=ServerCredentials(password),
+        request_timeout=5000,
+    )
+    client = await GlideClusterClient.create(config)
+    # end snippet
+    return client
+
+
+CLIENTS = {
+    "redis-py": redis_py,
+    "redis-py/defaults": lambda: redis.Redis(host=host, port=port, password=password),
+    "redis-py/sentinel": redis_py_sentinel,
+    "valkey-glide": glide,
+    "valkey-glide/all-nodes": lambda: glide_with_all_nodes(NodeDiscoveryMode.STANDARD),
+    "valkey-glide/static": lambda: glide_with_all_nodes(NodeDiscoveryMode.STATIC),
+    "valkey-glide/cluster": glide_cluster,
+}
+
+
+def result_of(call):
+    result = call()
+    return asyncio.run_coroutine_threadsafe(result, loop).result() if asyncio.iscoroutine(result) else result
+
+
+@cache
+def connected(name):
+    return result_of(CLIENTS[name])
+
+
+def increment(name, key):
+    try:
+        result = result_of(lambda: connected(name).incr(key))
+    except Exception as error:
+        result = f"{type(error).__name__}: {error}"
+    with printing:
+        print(key, *str(result).split(), flush=True)
+
+
+threading.Thread(target=loop.run_forever, daemon=True).start()
+for line in sys.stdin:
+    threading.Thread(target=increment, args=line.split(), daemon=True).start()
