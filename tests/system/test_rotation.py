@@ -13,6 +13,7 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing, store
 from tests.harness.process import TIMEOUT_S
+from tests.released.programs import TODAY, released_program
 from tests.security.doors import channel_of
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
@@ -61,7 +62,8 @@ def accepts(node, password):
     """Return whether the Redis, gRPC and HTTP ports take a password, on which they have to agree."""
     answers = {get(node, "/v1/snapshots", password).status_code == 200}
     try:
-        answers.add(redis.Redis(*node.addresses["resp"], password=password, retry=Retry(NoBackoff(), 0)).ping())
+        with node.client() as client:
+            answers.add(client.auth(password, "default"))
     except redis.AuthenticationError:
         answers.add(False)
     with channel_of(node.addresses["grpc"]) as channel:
@@ -97,7 +99,7 @@ def test_the_password_the_secret_and_the_authority_are_changed_under_writes(tmp_
         roll(cluster, writer, old | alternates)
         assert all(accepts(node, one) for node in cluster.running() for one in (OLD, NEW))
         until_alarms(cluster, "accepts old and new credentials", 3)
-        assert cluster["n3"].wait_for_events("alarm_raised")
+        cluster.until(lambda: cluster["n3"].has_said("alarm_raised", alarm="rotation", member="n3"), "the log line")
         with cluster["n1"].client() as asked:
             shown = f"{asked.config_get('*')} {asked.info('everything')} {get(cluster['n1'], '/metrics', NEW).text}"
         assert "hush-new" not in shown
@@ -115,6 +117,8 @@ def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
     required = {"cluster_secret": NEW_SECRET, **tls_of(tmp_path, "node")}
     optional = required | {"cluster_secret_optional": "yes", "peer_tls_optional": "yes"}
     with cluster_with(tmp_path, {}) as cluster, Writer(cluster, pause_s=0.02) as writer:
+        # Clients can begin to send a password before the nodes have one.
+        assert accepts(cluster["n1"], NEW)
         roll(cluster, writer, optional)
         until_alarms(cluster, "accepts peers without credentials", 3)
         roll(cluster, writer, required)
@@ -123,3 +127,25 @@ def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
         roll(cluster, writer, {})
         written = writer.stop()
         assert [missing(node, written) for node in cluster.running()] == [[], [], []]
+
+
+@pytest.mark.parametrize("has_secret", [False, True])
+def test_the_upgrade_from_a_release_can_be_the_first_step(tmp_path, has_secret):
+    old = {"cluster_secret": OLD_SECRET} if has_secret else {}
+    first_step = {"cluster_secret_alternate": NEW_SECRET} if has_secret else {"cluster_secret_optional": "yes"}
+    # Of two nodes, both are needed for a write.
+    cluster = ClusterProcesses(tmp_path, 2)
+    for node in cluster.nodes.values():
+        configure(node, old)
+        released_program("b11048f").is_run_by(node)
+    with cluster:
+        node = cluster["n1"]
+        assert node.stop() == 0
+        configure(
+            node, {"cluster_secret": OLD_SECRET, **first_step, **tls_of(tmp_path, "node"), "peer_tls_optional": "yes"}
+        )
+        TODAY.is_run_by(node)
+        node.environment["REDAN_COMPILED"] = None
+        node.start()
+        for each in cluster.nodes.values():
+            store(each.client(), "through", each.name)
