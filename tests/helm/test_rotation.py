@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +12,7 @@ import pytest
 from helm.redan.files import check_credentials, make_secret
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import manifests, one, pod_spec_of
+from tests.released.programs import released_program
 
 TLS = "peerTls.issuedBy=selfSigned"
 NEW_CA = "peerTls.existingSecret=tls2"
@@ -44,6 +47,8 @@ STEPS = {
     "replicaCount=3": {
         "auth.alternateSecret=password2,clusterSecret.alternateSecret=cluster2": "",
         "auth.existingSecret=password2": "new values of auth",
+        "auth.existingSecret=password2,auth.alternateSecret=keys-redan-auth": "",
+        "auth.existingSecret=password2,auth.alternateSecret=password3": "new values of auth",
         "clusterSecret.existingSecret=cluster2": "new values of clusterSecret",
         "clusterSecret.existingSecret=mistyped": "cannot be used",
         "clusterSecret.enabled=false": "new values of clusterSecret",
@@ -110,3 +115,13 @@ def test_the_job_makes_alternate_secrets_but_none_that_the_operator_names_as_exi
         "clustersecret": ["cluster-secret"],
         "peertls": ["ca.crt", "tls.crt", "tls.key"],
     }
+
+
+def test_the_check_is_skipped_in_the_image_of_a_release():
+    old = released_program("b11048f")
+    (container,) = one("Pod", ends="-check")["spec"]["initContainers"]
+    command = [sys.executable, *container["command"][1:], *container["args"]]
+    ended = subprocess.run(
+        command, cwd=old.code, env={**os.environ, **old.environment}, capture_output=True, timeout=60
+    )
+    assert (ended.returncode, b"older than the chart" in ended.stderr) == (0, True), ended.stderr

@@ -16,22 +16,28 @@ import socket
 import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import grpc
-from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
+try:
+    import grpc
+    from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 
-from kvservice.cli.connection import Connection, connection_of
-from kvservice.cluster.client import ClusterClient
-from kvservice.cluster.peer_plane import cluster_secret
-from kvservice.security.certificates import check_certificates, peer_tls
-from kvservice.settings.config import Config
-from kvservice.settings.sources import ConfigError, load_config
-from redan.cluster.v1 import cluster_pb2
-from replication.peer_channel import Dialer, PeerOptions
-from replication.peer_servicer import SERVICE
+    from kvservice.cli.connection import Connection, connection_of
+    from kvservice.cluster.client import ClusterClient
+    from kvservice.cluster.peer_plane import cluster_secret
+    from kvservice.security.certificates import check_certificates, peer_tls
+    from kvservice.settings.config import Config
+    from kvservice.settings.sources import ConfigError, load_config
+    from redan.cluster.v1 import cluster_pb2
+    from replication.peer_channel import Dialer, PeerOptions
+    from replication.peer_servicer import SERVICE
+except ImportError as error:
+    # --reuse-values keeps the tag of an earlier image.
+    print(f"this image is older than the chart, so the credentials are not checked: {error}", file=sys.stderr)
+    sys.exit(0)
 
 PEER_PORT = 7401
 VARIABLES = ("REDAN_REQUIREPASS", "REDAN_CLUSTER_SECRET", "REDAN_PEER_TLS_")
@@ -71,8 +77,9 @@ def is_ready(connection: Connection, endpoint: str) -> bool:
     return bool(answer.status == answer.SERVING)
 
 
-def rejects_password(connection: Connection, endpoint: str) -> bool:
-    """Tell whether a node rejects the password."""
+def rejects_password(connection: Connection, endpoint: str, password: str) -> bool:
+    """Tell whether a node rejects a password."""
+    connection = replace(connection, password=password)
     client = ClusterClient([endpoint], open_channel=connection.channel, metadata=connection.metadata)
     try:
         client.ask(endpoint, "Status", cluster_pb2.StatusRequest(), ASK_SECONDS)
@@ -120,9 +127,12 @@ def new_credentials(*, is_issued_later: bool) -> Config:
 
 def refusals(connection: Connection, config: Config, ready: Sequence[str], pod_name: str) -> Iterator[str]:
     """Yield what the nodes at these gRPC endpoints reject."""
+    # One password in common is enough, as in a rollback of the last step.
+    passwords = [password for password in (config.requirepass, config.requirepass_alternate) if password]
     for endpoint in ready:
         host = endpoint.rpartition(":")[0]
-        found = ["auth (the password)"] if connection.password and rejects_password(connection, endpoint) else []
+        is_rejected = passwords and all(rejects_password(connection, endpoint, password) for password in passwords)
+        found = ["auth (the password)"] if is_rejected else []
         found += filter(None, [asyncio.run(peer_refusal(config, host, pod_name))])
         # A pod that has stopped meanwhile fails in the same way as one that rejects a certificate.
         if found and is_ready(connection, endpoint):
