@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from random import random
 from time import monotonic
 from typing import Final, NamedTuple
@@ -108,6 +109,8 @@ class PeerLink:
         self._digest: StateDigest | None = None
         self._pump: Pump | None = None
         """Of the open stream."""
+        self._receiver: tuple[int, asyncio.Timeout] | None = None
+        """The incarnation of the process that the open stream leads to, and the means to end that stream."""
         self._redial = asyncio.Event()
         self._is_draining = False
         self._messages_sent = self._bytes_sent = self._requests_sent = 0
@@ -205,9 +208,15 @@ class PeerLink:
             except TimeoutError:
                 delay = min(2 * delay, self._options.retry_seconds_max)
 
-    def redial_now(self) -> None:
-        """Skip the back-off, because the peer has just shown that it is up."""
+    def peer_is_up(self, incarnation: int) -> None:
+        """Skip the back-off, and end a stream to an earlier process of the peer.
+
+        If that process's IP address is gone, nothing else ends the stream before a keepalive ping times out.
+        """
         self._redial.set()
+        if self._receiver is not None and self._receiver[0] < incarnation:
+            (_, deadline), self._receiver = self._receiver, None
+            deadline.reschedule(0)
 
     def drain(self) -> None:
         """Let `run` end once the queue is sent or the stream has failed."""
@@ -234,10 +243,10 @@ class PeerLink:
                     self._greeting_seconds = longer_greeting(self._options, seconds)
                 self._on_lost(self, False)
                 raise LinkBroken(problem_of(error) or "no greeting within the time") from error
-            await self._carry(channel, call, introduction)
+            is_outdated = await self._carry(channel, call, introduction)
             if not self._is_draining:
                 self._lost()
-                raise LinkBroken(await _reason(call))
+                raise LinkBroken("it has started again" if is_outdated else await _reason(call))
         finally:
             if channel is not None:
                 await channel.close()
@@ -252,8 +261,8 @@ class PeerLink:
         except (DecodeError, GreetingRefused) as error:
             raise LinkBroken(str(error) or "the answer is not a redan.raft.v1.ExchangeResponse") from error
 
-    async def _carry(self, channel: grpc.aio.Channel, call: RawStream, introduction: Introduction) -> None:
-        """Send on a greeted stream until it ends, whichever side ends it."""
+    async def _carry(self, channel: grpc.aio.Channel, call: RawStream, introduction: Introduction) -> bool:
+        """Send on a greeted stream until it ends, whichever side ends it. Return whether `peer_is_up` did."""
         # Nothing comes back on this stream after the greeting.
         pump = self._pump = pump_of(call, lambda _response: None, self._next_request)
         self.channel, self.is_open, self.problem = channel, True, ""
@@ -262,9 +271,13 @@ class PeerLink:
             self._on_greeted(introduction)
             if self._is_draining:
                 pump.finish()
-            await pump.run()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as deadline:
+                    self._receiver = introduction.incarnation, deadline
+                    await pump.run()
+            return deadline.expired()
         finally:
-            self.channel, self.is_open, self._pump = None, False, None
+            self.channel, self.is_open, self._pump, self._receiver = None, False, None, None
 
     def _lost(self) -> None:
         self._losses += 1

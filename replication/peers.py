@@ -161,7 +161,7 @@ class Peers:
         link = self._links.get(peer)
         if link is not None:
             link.advertised = introduction.peer_address
-            link.redial_now()
+            link.peer_is_up(introduction.incarnation)
         elif introduction.peer_address and not introduction.in_return and len(self._links) < 2 * MEMBERS_MAX:
             self._dial(peer, introduction.peer_address, in_return=True)
 

@@ -13,9 +13,10 @@ import pytest
 
 from redan.raft.v1 import raft_pb2
 from replication.peer_aliases import Aliases
+from replication.peers import PeerEvent
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.names import dropping_packets
-from tests.harness.peer_nodes import WAIT_SECONDS, PeerNode, until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, until
 from tests.harness.peer_transports import each_transport  # noqa: F401
 
 ALIASES = Aliases("pods.test", "services.test")
@@ -98,6 +99,28 @@ async def test_a_peer_is_reached_by_its_name_if_its_alias_fails(tmp_path: Path, 
     ):
         with dropping_packets(WRONG, port_of(n2)) if alias_has == "lost packets" else nullcontext():
             await calls_of_every_kind_arrive(n1, n2)
+
+
+@pytest.mark.usefixtures("each_transport")
+async def test_a_stream_to_an_address_that_is_gone_ends_when_the_peer_returns(tmp_path: Path, names: Names) -> None:
+    # No ping times out during the test.
+    options = QUICK._replace(keepalive_seconds=10 * WAIT_SECONDS)
+    async with (
+        with_aliases(PeerNode("n1", tmp_path / "1", options=options)) as n1,
+        PeerNode("n2", tmp_path / "old", options=options) as old,
+        Proxy(old.address) as network,
+    ):
+        port = int(network.address.rpartition(":")[2])
+        names[ALIAS] = "127.0.0.1"
+        n1.knows(old, at={"n2": f"{NAME}:{port}"})
+        old.identity.peer_address = f"{NAME}:{port}"
+        await n1.has_opened(old)
+        network.stall()
+        names[ALIAS] = HERE
+        async with PeerNode("n2", tmp_path / "new", host=HERE, port=port, incarnation=2) as new:
+            new.knows(n1)
+            await until(lambda: new.servicer.has_stream_from("n1"))
+        assert (PeerEvent.LOST, "n2", "it has started again") in n1.listener.events
 
 
 async def test_an_attempt_whose_packets_are_lost_does_not_hold_up_the_new_address(names: Names) -> None:
