@@ -197,6 +197,8 @@ class PodSet:
         (self._folder / "secrets-cluster" / "secret").write_text(CLUSTER_SECRET)
         names = [f"{RELEASE}-redan-{ordinal}" for ordinal in range(PODS_MAX)]
         lines = [f"{self._network}.{ordinal + 1} {name}.{self.domain}" for ordinal, name in enumerate(names)]
+        services = self.domain.partition(".")[2]
+        lines += [f"{self._network}.{ordinal + 1} {name}.{services}." for ordinal, name in enumerate(names)]
         lines += [f"{self._network}.{ordinal + 1} {self.domain}" for ordinal in range(3)]
         lines.append(f"{self._network}.1 {RELEASE}-redan")  # the service, as if it always chose the first pod
         (self._folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines]) + "\n")

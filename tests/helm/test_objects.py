@@ -73,12 +73,38 @@ def test_pods_start_together_and_are_found_before_they_are_ready() -> None:
     assert "publishNotReadyAddresses" not in one("Service", ends="keys-redan")["spec"]
 
 
+POD_NAME = "statefulset.kubernetes.io/pod-name"
+"""The label that Kubernetes adds to each pod of a StatefulSet."""
+
+
+@pytest.mark.parametrize(
+    ("value", "count"),
+    [("replicaCount=1", 1), ("replicaCount=5", 5), ("podServices=null", 3), ("podServices.enabled=false", 0)],
+)
+def test_each_node_has_an_alias_whose_address_never_changes(value: str, count: int) -> None:
+    services = [found for found in manifests("--set", value) if found["kind"] == "Service"]
+    of_pods = {found["metadata"]["name"]: found["spec"] for found in services if POD_NAME in found["spec"]["selector"]}
+    assert sorted(of_pods) == [f"keys-redan-{ordinal}" for ordinal in range(count)]
+    for spec in of_pods.values():
+        assert "clusterIP" not in spec
+        assert spec["publishNotReadyAddresses"] is True
+        assert [(port["port"], port["targetPort"]) for port in spec["ports"]] == [(7401, "grpc-peer")]
+    (container,) = one("StatefulSet", "--set", value)["spec"]["template"]["spec"]["containers"]
+    domains = [variable["value"] for variable in container["env"] if variable["name"] == "REDAN_PEER_ALIAS_DOMAIN"]
+    assert domains == ([f"{DOMAIN.partition('.')[2]}."] if count else [])
+
+
 def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
     for name in CI_FILES:
-        labels = one("StatefulSet", *ci_options(name))["spec"]["template"]["metadata"]["labels"]
+        nodes = one("StatefulSet", *ci_options(name))
+        pods = [
+            nodes["spec"]["template"]["metadata"]["labels"] | {POD_NAME: f"{nodes['metadata']['name']}-{ordinal}"}
+            for ordinal in range(nodes["spec"]["replicas"])
+        ]
         for manifest in manifests(*ci_options(name)):
             if manifest["kind"] == "Service":
-                assert manifest["spec"]["selector"].items() <= labels.items()
+                led_to = [labels for labels in pods if manifest["spec"]["selector"].items() <= labels.items()]
+                assert led_to == ([pod for pod in pods if pod[POD_NAME] == manifest["metadata"]["name"]] or pods)
                 others = [found for found in manifests(*ci_options(name)) if found["kind"] in ("Pod", "Job")]
                 for other in others:
                     theirs = other.get("metadata", {})["labels"]

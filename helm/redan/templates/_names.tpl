@@ -24,6 +24,11 @@ values which were added since begins with this. */ -}}
 {{ include "redan.fullname" . }}-peers
 {{- end -}}
 
+{{- /* "yes" unless turned off. Not by redan.addDefaults, whose merge would replace false with the default. */ -}}
+{{- define "redan.podServices" -}}
+{{- if ne (toString (.Values.podServices).enabled) "false" }}yes{{ end -}}
+{{- end -}}
+
 {{- define "redan.admin" -}}
 {{ include "redan.fullname" . }}-admin
 {{- end -}}

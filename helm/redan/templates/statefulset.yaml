@@ -121,6 +121,10 @@ spec:
           value: $(REDAN_NAME).{{ $domain }}:7400
         - name: REDAN_ADVERTISE_PEER_ADDR
           value: $(REDAN_NAME).{{ $domain }}:7401
+        {{- if include "redan.podServices" . }}
+        - name: REDAN_PEER_ALIAS_DOMAIN
+          value: {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}.
+        {{- end }}
         - name: REDAN_ADMIN_HOSTS
           value: {{ include "redan.adminHosts" . | quote }}
         - name: REDAN_CLUSTER_NAME

@@ -1,0 +1,28 @@
+{{- include "redan.addDefaults" . -}}
+{{- if include "redan.podServices" . }}
+{{- /* The nodes' aliases (peer_alias_domain). A pod's own name gets a new address with each pod, and DNS caches keep
+the old one for up to 30 s. The address of a Service stays. */}}
+{{- range $ordinal := until (int .Values.replicaCount) }}
+{{- $pod := printf "%s-%d" (include "redan.fullname" $) $ordinal }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list $ "pod") | nindent 4 }}
+spec:
+  # A node becomes ready only by talking to the others.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "redan.selector" (list $ "node") | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ $pod }}
+  ports:
+    # Declared as plain TCP, or a service mesh would route by the HTTP/2 authority, which is the pod's own name.
+    - name: tcp-peer
+      port: 7401
+      targetPort: grpc-peer
+      protocol: TCP
+{{- end }}
+{{- end }}
