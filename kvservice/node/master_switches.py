@@ -16,6 +16,8 @@ from kvservice.node.cluster_shape import Endpoint, endpoint_of, known_shape
 from kvservice.node.this_node import ThisNode
 
 CHANNEL: Final = b"+switch-master"
+REDIRECTING_CHANNELS: Final = (CHANNEL, b"+reboot")
+"""Libraries connect to the address in such a message and send it their password, so no client may forge one."""
 
 
 class MasterSwitches:

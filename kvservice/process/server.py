@@ -41,7 +41,7 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.commands.registry import TABLE
-from kvservice.node.master_switches import MasterSwitches
+from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -240,6 +240,9 @@ class Server:
         snapshots = self.group.snapshots
         switches = MasterSwitches(self.replica.this_node, self.connections.pubsub.announce)
         switches.check()
+        self.connections.pubsub.reserved = dict.fromkeys(
+            REDIRECTING_CHANNELS, self.config.sentinel_master_name.encode()
+        )
         self.replica.status.on_leader_change.add(switches.check)
         self.housekeeping.each_tick += [
             snapshots.start_if_due,

@@ -25,8 +25,9 @@ import msgspec
 
 from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import CommitTimeout, RedanError, RequestError
+from kvservice.errors import CommitTimeout, NewerVersionNeeded, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable
+from kvservice.node.acl.rules import level_of_rules
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
@@ -161,6 +162,8 @@ class UserFiles:
 
     async def _propose(self, users: Rules, when: bytes) -> None:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
+        if level_of_rules(users.values()) > self._replica.machine.level:
+            raise NewerVersionNeeded("a rule names SENTINEL, which needs every member to run a newer version")
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
         self._replica.client.ask(
             0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait

@@ -79,3 +79,22 @@ def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path)
             node.start()
     finally:
         node.kill()
+
+
+@pytest.mark.slow
+def test_a_rule_for_a_new_command_waits_until_every_node_can_read_it(tmp_path):
+    users = tmp_path / "users.acl"
+    users.write_text("user app on >secret ~* +get +sentinel\n")
+    cluster = ClusterProcesses(tmp_path, 3)
+    new, old = cluster["n1"], cluster["n3"]
+    new.environment["REDAN_ACLFILE"] = str(users)
+    released_program("b11048f").is_run_by(old)
+    with cluster:
+        cluster.until(lambda: new.has_said("users_not_loaded"), "the file is held back")
+        with pytest.raises(redis.ResponseError, match="needs every member of the cluster to run a newer"):
+            cluster["n2"].client().execute_command("ACL", "SETUSER", "other", "+sentinel")
+        assert old.client().acl_users() == ["default"]
+        old.stop()
+        TODAY.is_run_by(old)
+        old.start()
+        cluster.until(lambda: old.client().acl_users() == ["app", "default"], "the file is loaded")

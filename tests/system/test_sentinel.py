@@ -46,6 +46,12 @@ def test_every_member_is_a_standalone_server_and_tells_its_subscribers_of_the_ne
     by_name.subscribe("+switch-master")
     by_pattern.psubscribe("*")
     assert all(each.get_message(timeout=30)["data"] == 1 for each in (by_name, by_pattern))
+    publisher = old.client()
+    publisher.publish("+switch-master", "mymaster 127.0.0.1 1 127.0.0.2 2")
+    publisher.eval("redis.call('PUBLISH', '+reboot', 'master mymaster 127.0.0.2 2')", 0)
+    publisher.publish("+switch-master", "an application's own")
+    for subscriber in (by_name, by_pattern):
+        assert subscriber.get_message(timeout=30)["data"] == "an application's own", "forged messages are dropped"
 
     old.kill()
 

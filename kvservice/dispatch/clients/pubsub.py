@@ -84,6 +84,8 @@ class PubSub:
         self._is_in_flight = False
         self._messages: list[Message] = []
         """Messages that wait for the end of their entry."""
+        self.reserved: dict[bytes, bytes] = {}
+        """Messages from clients are dropped on these channels if they contain this text (node/master_switches)."""
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._table = table = machine.context.tables.of(Subscriptions)
         table.on_report = self._report_applied
@@ -237,6 +239,8 @@ class PubSub:
     def publish(self, kind: bytes, channel: bytes, message: bytes) -> None:
         """Queue a message for this node's subscribers; hot."""
         if kind + channel in self._subscribers or (kind == CHANNEL and self._patterns):
+            if channel in self.reserved and kind == CHANNEL and self.reserved[channel] in message:
+                return
             if not self._messages:
                 self._timers.soon(self.send_messages)
             self._messages.append((kind, channel, message))

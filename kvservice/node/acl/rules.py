@@ -12,7 +12,7 @@ Reference: the Redis documentation of ACL; redis/src/acl.c, ACLSetSelector and A
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final
@@ -20,6 +20,7 @@ from typing import Final
 from kvservice.errors import RequestError
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.table import CommandSpec, CommandTable
+from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
 
 READ: Final = 1
 WRITE: Final = 2
@@ -30,6 +31,8 @@ CATEGORIES: Final = (
     "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
 )  # fmt: skip
 """In the order of ACL CAT."""
+
+_NAMES_SENTINEL: Final = re.compile(rb"(^|[ (])[+-]sentinel($|[ |)])", re.IGNORECASE)
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
 SYNTAX: Final = "Syntax error"
@@ -227,6 +230,11 @@ _SIMPLE: Final[dict[bytes, Callable[[Selector], None]]] = {
     b"-@all": lambda selector: selector._let_commands(False),
 }
 _TAKING_AWAY: Final = (b"off", b"reset", b"resetpass", b"resetkeys", b"resetchannels", b"nocommands")
+
+
+def level_of_rules(rules: Iterable[bytes]) -> int:
+    """Return the feature level that rules need: an older node cannot read a rule for a command that it lacks."""
+    return CORRECTED_LEVEL if any(map(_NAMES_SENTINEL.search, rules)) else OLDEST_LEVEL
 
 
 def names_first_argument(table: CommandTable, rule: bytes) -> bool:

@@ -9,7 +9,6 @@ Reference: the Redis command pages of ACL; texts of redis-server 7.2.
 
 from __future__ import annotations
 
-import re
 import secrets
 from collections.abc import Callable
 from time import time
@@ -20,12 +19,11 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.users import USER
 from kvservice.errors import Overloaded, RequestError
 from kvservice.node.acl.checks import denial
-from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
+from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined, level_of_rules
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
 
 WAIT_SECONDS: Final = 2.0
 """How long a change waits for this node to apply it, or to apply the change that came before it."""
@@ -61,7 +59,6 @@ USERS
 WHOAMI
     Return the user of this connection.
 """
-_NAMES_SENTINEL: Final = re.compile(rb"(^|[ (])[+-]sentinel($|[ |)])", re.IGNORECASE)
 
 command = CommandGroup("server", plane=Plane.SERVER)
 
@@ -293,12 +290,10 @@ def save(call: ServerCall, _args: Args) -> Reply | Pending:
     return OK if call.node.rights.file is None else call.node.rights.file.save()
 
 
-def _level_of_rules(args: Args) -> int:
-    """Return the feature level that rules need: an older node cannot read a rule for a command that it lacks."""
-    return CORRECTED_LEVEL if any(map(_NAMES_SENTINEL.search, args[3:])) else OLDEST_LEVEL
-
-
-@command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0", find_level=_level_of_rules)
+@command(
+    "acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0",
+    find_level=lambda args: level_of_rules(args[3:]),
+)  # fmt: skip
 def setuser(call: ServerCall, args: Args) -> Reply | Pending:
     """Makes a user, or changes one."""
     name = bytes(args[2])
