@@ -28,6 +28,7 @@ OWNED = {
     "data_dir",
     "initial_cluster",
     "join",
+    "promote_learners",
     "requirepass",
     "protected_mode",
     "cluster_secret",

@@ -321,7 +321,7 @@ class RaftGroup:
         self._peers.peers.send_digest(self._loader.containment.digest()._replace(report=self._report))
 
     async def _ask_whether_removed(self) -> None:
-        is_removed = await self._peers.is_removed()
+        is_removed = await self._peers.is_removed(is_early=self._removal.is_early)
         if self.node is not None:
             self._removal.answered(self.node, is_removed=is_removed)
 

@@ -319,8 +319,12 @@ class PeerPlane:
 
     # -- requests to peers ---------------------------------------------------------------------------------------------
 
-    async def is_removed(self) -> bool:
-        """Ask the other members whether this node was removed. A removed node is sent nothing, so it has to ask."""
+    async def is_removed(self, *, is_early: bool) -> bool:
+        """Ask the other members whether this node was removed. A removed node is sent nothing, so it has to ask.
+
+        With ``is_early``, only the leader's answer counts. Just after a leader has failed, a follower may still name
+        it, and may be applying old configurations.
+        """
         members = self._members
         request = raft_pb2.IntroduceRequest(cluster_id=members.cluster_id, name=members.name)
         for name, address in members.configuration.addresses.items():
@@ -333,7 +337,8 @@ class PeerPlane:
             # Ignore a lagging member: it may not have learned yet that this node was added.
             least = members.configuration_index + (members.name in members)
             is_late = answer.cluster_id == members.cluster_id and answer.commit_index >= least
-            if is_late and answer.leader and members.name not in answer.configuration.members:
+            has_leader = answer.leader == answer.name if is_early else bool(answer.leader)
+            if is_late and has_leader and members.name not in answer.configuration.members:
                 return True
         return False
 

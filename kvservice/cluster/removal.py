@@ -58,6 +58,11 @@ class Removal:
         return self._refusal if self._is_removed else None
 
     @property
+    def is_early(self) -> bool:
+        """Whether the leader was lost so recently that an election may still be running."""
+        return self._leaderless_ticks < ASK_TICKS
+
+    @property
     def ticks_until_due(self) -> int:
         """The ticks until the next early question; ASK_TICKS if none is due."""
         ticks = self._leaderless_ticks
@@ -67,8 +72,7 @@ class Removal:
         """Advance by this many ticks of 10 ms."""
         if node.leader_id is not None:
             self._leaderless_ticks = 0
-            # A node that has just joined must not ask early: a follower may not have applied its addition yet.
-            self._had_leader = not node.raft.is_quarantined
+            self._had_leader = True
             if self._is_removed and self._members.name in self._members:
                 self._belong()
             return

@@ -16,6 +16,7 @@ from kvservice.cluster.peer_plane import REFUSED_LINES_MAX, REFUSED_SECONDS, Pee
 from kvservice.settings.config import Config
 from persistence.disk import RealDisk
 from redan.raft.v1 import raft_pb2
+from replication.core import membership
 from replication.core.membership import Configuration
 from replication.core.raft import Settings
 from replication.feature_level import NEWEST_LEVEL
@@ -79,6 +80,27 @@ async def test_what_a_member_told_is_kept_until_it_greets_again_or_leaves(tmp_pa
     plane.configuration_changed(Configuration(("n1", "n2", "n3")), 1)
     assert [plane.liveness.index_of(name) for name in ("n2", "n3", "n4")] == [0, 7, 0]
     assert not plane.liveness.is_up("n3"), "there is no stream"
+
+
+@pytest.mark.parametrize(
+    ("leader", "is_early", "is_removed"),
+    [("n2", True, True), ("n3", True, False), ("n3", False, True), ("", False, False)],
+)
+async def test_during_an_election_only_a_leader_can_say_that_a_node_was_removed(
+    leader: str, is_early: bool, is_removed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    members = Members("n1", Addresses(""), "c1")
+    members.configuration_changed(Configuration(("n1", "n2"), addresses={"n2": "n2:7401"}), 5)
+    plane = PeerPlane(Config(), members, tmp_path, RealDisk(), "d1", 1)
+
+    async def introduce(*_: object) -> raft_pb2.IntroduceResponse:
+        others = membership.encode(Configuration(("n2", "n3")))
+        return raft_pb2.IntroduceResponse(
+            cluster_id="c1", name="n2", leader=leader, commit_index=9, configuration=others
+        )
+
+    monkeypatch.setattr(plane.peers, "introduce", introduce)
+    assert await plane.is_removed(is_early=is_early) is is_removed
 
 
 async def test_a_node_whose_version_is_too_old_for_the_cluster_is_not_added(tmp_path: Path) -> None:

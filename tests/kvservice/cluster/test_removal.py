@@ -25,7 +25,7 @@ class Setting:
         self.replica: Any = SimpleNamespace(status=SimpleNamespace(refusal=None, on_removed=[self.disconnects.append]))
         self.members = Members("n1", Addresses("n1:7401"), "c1")
         self.members.configuration_changed(Configuration(("n1", "n2", "n3")), 5)
-        self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False, is_quarantined=False))
+        self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False))
         self.asked = 0
         self.removal = Removal(self.replica.status, self.members, self._ask)
 
