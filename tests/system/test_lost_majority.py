@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from helm.redan.files.start import cluster_of
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.failovers import flip_newest_segment
 
@@ -72,6 +73,7 @@ def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(t
         (learner.data_dir / "META").write_bytes(meta)
         assert (recover(point), recover(point)) == (0, 2)
         assert learner.start().client().get("kept") == b"yes"
+        assert cluster_of(learner.data_dir) == learner.status().cluster_id != point.split(":")[1]
 
 
 def _alarms(node: ClusterNode) -> str:
