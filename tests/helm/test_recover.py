@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import time
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -35,17 +34,26 @@ def status(cluster, leader="", last_index=7):
         ("r-0", "", [None, status(NEW, "r-2")], ["join"]),
         ("r-0", OLD, [None, status(OLD, "r-1")], []),
         ("r-0", OLD, [status(OLD, last_index=8)], []),
-        ("r-0", OLD, [None] * start.RECOVERY_SECONDS_MAX, []),
+        ("r-0", OLD, [None] * 2 * start.EMPTY_SECONDS_MAX + [status(NEW, "r-2")], ["move aside", "join"]),
+        ("r-0", OLD, [None, "cleared"], []),
+        ("r-0", "", [None] * start.EMPTY_SECONDS_MAX, []),
         ("r-0", NEW, [], []),
     ],
 )
-def test_a_volume_is_touched_only_while_the_recovery_point_is_current(name, own, answers, steps, monkeypatch):
-    done, slept, left = [], [], list(answers)
+def test_a_volume_is_touched_only_while_the_recovery_point_is_current(name, own, answers, steps, tmp_path, monkeypatch):
+    done, slept, left, file = [], [], list(answers), tmp_path / "recover"
+    file.write_text(POINT)
+
+    def status_of(_pod):
+        answer = left.pop(0)
+        return file.unlink() if answer == "cleared" else answer
+
+    monkeypatch.setattr(start, "warn_if_ahead", lambda *_: None)
     monkeypatch.setattr(start, "cluster_of", lambda _directory: own)
     monkeypatch.setattr(start, "move_aside", lambda *_: done.append("move aside"))
     monkeypatch.setattr(start, "subprocess", SimpleNamespace(run=lambda command, check: done.append(command[1])))
     monkeypatch.setattr(start, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
-    if start.recover(POINT, name, Path("/data"), lambda _pod: left.pop(0)) is not None:
+    if start.recover(file, name, tmp_path, status_of) is not None:
         done.append("join")
     assert (done, left) == (steps, [])
 

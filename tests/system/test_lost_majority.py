@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
 
-from helm.redan.files.start import cluster_of
+from helm.redan.files.start import cluster_of, warn_if_ahead
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.failovers import flip_newest_segment
 
@@ -45,7 +46,9 @@ def _waits_for_others(node: ClusterNode) -> bool:
     return "grpc" in node.addresses and {"no leader", "quarantined"} <= set(node.status().not_ready)
 
 
-def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(tmp_path: Path) -> None:
+def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(
+    tmp_path: Path, capsys, monkeypatch
+) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         voter, learner = cluster["n1"], cluster.joining("n2").start()
         assert voter.client().set("kept", "yes")
@@ -67,6 +70,9 @@ def test_a_sole_voter_without_its_data_says_so_and_a_learner_is_recovered_once(t
         def recover(at: str) -> int:
             return learner.redan("recover", str(learner.data_dir), "--name", "n2", "--at", at, "--yes")[0]
 
+        monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
+        warn_if_ahead(learner.data_dir, "n2", int(point.split(":")[2]) - 2)
+        assert "has 2 log entries beyond the recovery point" in capsys.readouterr().err
         meta = (learner.data_dir / "META").read_bytes()
         assert (recover(f"{point}0"), recover(point)) == (2, 0)
         # As if it had been killed between writing the log and writing the new cluster id.

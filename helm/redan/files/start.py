@@ -29,6 +29,7 @@ if __name__ == "__main__":
 import argparse
 import json
 import os
+import re
 import subprocess
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -39,7 +40,7 @@ PEER_PORT = 7401
 GRPC_PORT = 7400
 ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
-RECOVERY_SECONDS_MAX = 120  # for a pod to stop, restart and load its data, and for DNS to forget its old address
+EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
 ASIDE = "before-recovery-"
 
 
@@ -124,22 +125,46 @@ def move_aside(directory: Path, cluster: str) -> None:
     say(f"moved the data of the cluster {cluster} to {target}; delete it when you no longer need it")
 
 
-def recover(point: str, name: str, directory: Path, status_of: Callable[[str], Any]) -> Any:
+def read_point(file: Path) -> str:
+    """Return the value of `recover.from`; "" if it is not set. The kubelet updates the file in a running pod."""
+    try:
+        return file.read_text(encoding="ascii")
+    except FileNotFoundError:
+        return ""
+
+
+def warn_if_ahead(directory: Path, name: str, index: int) -> None:
+    """Say so if this pod's log goes beyond the recovery point: it was down when the logs were compared."""
+    # Without --yes, this only describes the directory.
+    described = subprocess.run(
+        ["redan", "recover", str(directory), "--name", name], capture_output=True, text=True, check=False
+    )
+    found = re.search(r"^recovery point .*:(\d+)$", described.stdout, re.MULTILINE)
+    if found and (count := int(found[1]) - index) > 0:
+        say(f"WARNING: this volume has {count} log entries beyond the recovery point, which may be acknowledged writes")
+
+
+def recover(point_file: Path, name: str, directory: Path, status_of: Callable[[str], Any]) -> Any:
     """Do this pod's part of a recovery. Return the new cluster's members if this pod is to join it, otherwise None.
 
     `status_of(pod)` returns the status of the cluster, from that pod if it answers and else from another.
     """
+    if not (point := read_point(point_file)):
+        return None
     source, cluster, index = point.split(":")
     own = cluster_of(directory)
     if own not in (cluster, "") or (name == source and not own):
         say(f"recover.from is ignored: this volume does not belong to the cluster {cluster}")
         return None
-    deadline = time.monotonic() + RECOVERY_SECONDS_MAX
-    while time.monotonic() < deadline:
+    deadline = time.monotonic() + EMPTY_SECONDS_MAX
+    # A pod with data has no deadline. If the source has recovered and is merely unreachable, a majority of such pods
+    # would bring the old cluster back beside the new one.
+    while own or time.monotonic() < deadline:
         status = status_of(source) or {"cluster_id": cluster, "leader": "", "nodes": []}
         is_old = status["cluster_id"] == cluster
         if status["leader"] and not is_old:
             if own:
+                warn_if_ahead(directory, name, int(index))
                 move_aside(directory, cluster)
             return status["nodes"]
         is_ahead = is_old and any(node.get("last_index", 0) > int(index) for node in status["nodes"])
@@ -150,8 +175,10 @@ def recover(point: str, name: str, directory: Path, status_of: Callable[[str], A
             # If this refuses, it says why, and the node starts as the member that it was.
             subprocess.run(["redan", "recover", str(directory), "--name", name, "--at", point, "--yes"], check=False)
             return None
-        say(f"waiting for {source} to recover the cluster")
+        say(f"waiting for {source} to recover the cluster; if it never will, correct or clear recover.from")
         time.sleep(1)
+        if read_point(point_file) != point:
+            return recover(point_file, name, directory, status_of)
     say(f"recover.from is ignored: {source} has not recovered the cluster. Once it has, delete this pod")
     return None
 
@@ -177,8 +204,8 @@ def main() -> None:
     # A release may keep the image of an earlier version, which has neither this setting nor recovery points.
     is_current = "promote_learners" in SETTINGS
     rows = None
-    if is_current and (point_file := arguments.replicas_file.with_name("recover")).exists():
-        rows = recover(point_file.read_text(encoding="ascii"), name, directory, status_of)
+    if is_current:
+        rows = recover(arguments.replicas_file.with_name("recover"), name, directory, status_of)
     if rows is None and not has_log(directory):
         rows = ask("members", others, arguments.domain, arguments.grpc_port)
     members = None if rows is None else {row["name"] for row in rows}
