@@ -79,9 +79,9 @@ POD_NAME = "statefulset.kubernetes.io/pod-name"
 
 @pytest.mark.parametrize(
     ("value", "count"),
-    [("replicaCount=1", 1), ("replicaCount=5", 5), ("podServices=null", 3), ("podServices.enabled=false", 0)],
+    [("replicaCount=1", 7), ("replicaCount=7", 7), ("podServices=null", 7), ("podServices.enabled=false", 0)],
 )
-def test_each_node_has_an_alias_whose_address_never_changes(value: str, count: int) -> None:
+def test_each_possible_node_has_an_alias_whose_address_never_changes(value: str, count: int) -> None:
     services = [found for found in manifests("--set", value) if found["kind"] == "Service"]
     of_pods = {found["metadata"]["name"]: found["spec"] for found in services if POD_NAME in found["spec"]["selector"]}
     assert sorted(of_pods) == [f"keys-redan-{ordinal}" for ordinal in range(count)]
@@ -99,7 +99,7 @@ def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
         nodes = one("StatefulSet", *ci_options(name))
         pods = [
             nodes["spec"]["template"]["metadata"]["labels"] | {POD_NAME: f"{nodes['metadata']['name']}-{ordinal}"}
-            for ordinal in range(nodes["spec"]["replicas"])
+            for ordinal in range(7)
         ]
         for manifest in manifests(*ci_options(name)):
             if manifest["kind"] == "Service":

@@ -1,8 +1,9 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.podServices" . }}
 {{- /* The nodes' aliases (peer_alias_domain). A pod's own name gets a new address with each pod, and DNS caches keep
-the old one for up to 30 s. The address of a Service stays. */}}
-{{- range $ordinal := until (int .Values.replicaCount) }}
+the old one for up to 30 s. The address of a Service stays. There is one for every pod that the schema allows:
+the nodes look up a new member before Helm creates anything for it, and caches keep the absence of a name as long. */}}
+{{- range $ordinal := until 7 }}
 {{- $pod := printf "%s-%d" (include "redan.fullname" $) $ordinal }}
 ---
 apiVersion: v1
