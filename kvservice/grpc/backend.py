@@ -106,7 +106,7 @@ class Backend:
         """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
         check_database(database, self.config)
         with self.session(context, read_mode) as session:
-            session.db = database
+            session.select(database)
             [reply] = await session.run([args])
             if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
                 await self._unsent.wait_to_encode(context, size_bytes)

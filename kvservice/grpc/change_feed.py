@@ -34,7 +34,7 @@ from kvservice.grpc.calls import CallContext
 from kvservice.grpc.changes import CHANGES_TOGETHER
 from kvservice.grpc.commands import check_database, check_key, check_range, succeeded, ttl_ms
 from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, Feeds, Scope, Watcher, add_to
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.session import ApiSession, check_select
 from kvservice.grpc.status import InvalidField
 from kvservice.node.acl.checks import range_denial
 from kvservice.state_machine.tables.history import Position
@@ -178,6 +178,9 @@ class ChangeFeedService:
                 raise WrongPassword
             if (found := range_denial(user, "get", scope.first, scope.end or b"")) is not None:
                 raise found.error(session.user)
+            if scope.database:
+                rights.represent(session, session.user)  # the user's rules may have changed
+                check_select(session.forbids, self._backend.replica.table, scope.database)
 
     def _rights_changed(self) -> None:
         # Deferred, because this is called while an entry is being applied.

@@ -77,7 +77,7 @@ class KeyValueService:
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
         with self._backend.session(context, request.read_mode) as session:
-            session.db = check_database(request.database, self._config)
+            session.select(check_database(request.database, self._config))
             if has_content:
                 found = await read_with_version(session, self._backend.replica.table, request.key)
             else:
@@ -186,7 +186,7 @@ class KeyValueService:
         """SCAN, and MGET for values."""
         query = scan_query_of(request, self._backend)
         with self._backend.session(context, request.read_mode) as session:
-            session.db = query.database
+            session.select(query.database)
             page = await read_page(session, query)
         token = token_of(self._backend, query, page.cursor)
         return kv_pb2.ScanResponse(header=self._backend.header(), entries=page.entries, next_page_token=token)
@@ -197,7 +197,7 @@ class KeyValueService:
         """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
         query = scan_query_of(request, self._backend)
         with self._backend.session(context, request.read_mode) as session:
-            session.db = query.database
+            session.select(query.database)
             while True:
                 page = await read_page(session, query)
                 if page.entries or page.cursor == 0:

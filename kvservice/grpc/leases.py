@@ -19,6 +19,7 @@ from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan import cursor_in, token_at
+from kvservice.grpc.session import check_select
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import Args
@@ -61,7 +62,8 @@ class LeaseCalls:
         # Leave a missing lease to the call itself: a retry with a request id may still get its first reply.
         if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
             return
-        for _database, key in list_of(reply)[2]:
+        for database, key in list_of(reply)[2]:
+            check_select(forbids, replica.table, database)
             if (error := forbids(replica.table.by_name[name], [name, key, *arguments])) is not None:
                 raise error
 

@@ -54,8 +54,6 @@ class Batch(NamedTuple):
     size_bytes: int
     replies: Future[list[Reply]]
     refused: list[tuple[int, RequestError]]
-    selects: bool
-    """Whether a SELECT was prepended, whose reply must be dropped."""
 
 
 class Pipeline:
@@ -71,8 +69,6 @@ class Pipeline:
         self._bytes = 0
         """Bytes of requests whose responses have not been written."""
         self._room = Event()
-        self._database = 0
-        """The database that the last batch selected; its SELECT may not have run yet."""
         self._read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         """The session's current read mode."""
         self._last: Future[list[Reply]] | None = None
@@ -142,17 +138,16 @@ class Pipeline:
             commands = [args for position, args in enumerate(commands) if position not in wrong]
         if request.read_mode or self._read_mode:
             await self._read_as(session, request.read_mode, commands)
-        # This batch may be queued behind earlier ones, so switch the database in order, with a SELECT.
-        selects = database != self._database and bool(commands)
-        if selects:
-            self._database = database
-            commands.insert(0, [b"SELECT", b"%d" % database])
         if commands:
+            # Earlier batches may still be queued, and must run in their own database.
+            if database != session.db and self._last is not None:
+                await wait([self._last])
+            session.select(database)
             replies = self._last = session.run(commands)
         else:
             replies = self._loop.create_future()
             replies.set_result([])
-        return Batch(request.batch_id, size_bytes, replies, refused, selects)
+        return Batch(request.batch_id, size_bytes, replies, refused)
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
@@ -179,8 +174,6 @@ class Pipeline:
         if isinstance(batch, RedanError):
             raise batch
         replies = await batch.replies
-        if batch.selects:
-            replies = replies[1:]
         for position, error in batch.refused:
             replies.insert(position, ErrorReply(error))
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent

@@ -21,7 +21,8 @@ from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.table import Args
+from kvservice.protocol.session import Forbids
+from kvservice.protocol.table import Args, CommandTable
 from redan.kv.v1 import kv_pb2
 
 RESPONSE_SHARE: Final = 0.1
@@ -43,6 +44,14 @@ def start_timeout(seconds: float) -> float:
     ends the call.
     """
     return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
+
+
+def check_select(forbids: Forbids | None, table: CommandTable, database: int) -> None:
+    """Raise NoPermission unless a user may use a database. As in Redis, any other than 0 needs SELECT."""
+    if database and forbids is not None:
+        error = forbids(table.by_name[b"SELECT"], [b"SELECT", b"%d" % database])
+        if error is not None:
+            raise error
 
 
 class ApiSession(CollectingSession[Future[list[Reply]]]):
@@ -67,6 +76,11 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
         self.due_s = self._connections.replica.timers.now() + start_timeout(seconds)
+
+    def select(self, database: int) -> None:
+        """Set the database for later commands. No command may be pending. Raise NoPermission."""
+        check_select(self.forbids, self._connections.replica.table, database)
+        self.db = database
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
         """Set the read mode for later commands. No command may be pending. Raise InvalidField."""

@@ -12,6 +12,7 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
+from tests.kvservice.http.api.calling import http_of
 from tests.security.doors import channel_of, until
 
 READ = "\"return redis.call('GET', 'other:1')\""
@@ -112,3 +113,50 @@ def test_a_lease_gives_no_way_to_the_keys_of_others(stub):
 
     for key, code in ((b"own:leased", grpc.StatusCode.OK), (b"other:leased", grpc.StatusCode.PERMISSION_DENIED)):
         assert [call.future(request, TIMEOUT_S, AS_ANN).code() for call, request in calls_about(key)] == [code] * 3
+
+
+def test_a_database_other_than_0_needs_select_on_every_port(admin, node, stub):
+    def first(stream):
+        try:
+            return next(stream)
+        finally:
+            stream.cancel()
+
+    def calls_in(db):
+        key = {"key": b"own:db", "database": db}
+        batch = kv_pb2.PipelineRequest(database=db, commands=[{"args": [b"INCR", b"own:batches"]}])
+        lease = stub.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl={"seconds": 600}), TIMEOUT_S).lease_id
+        stub.Set(kv_pb2.SetRequest(**key, value=b"v", lease_id=lease), TIMEOUT_S)
+        return [
+            lambda: stub.Get(kv_pb2.GetRequest(**key), TIMEOUT_S, AS_ANN),
+            lambda: stub.Get(kv_pb2.GetRequest(**key, versioning=1), TIMEOUT_S, AS_ANN),
+            lambda: stub.Scan(kv_pb2.ScanRequest(database=db), TIMEOUT_S, AS_ANN),
+            lambda: first(stub.ScanStream(kv_pb2.ScanStreamRequest(database=db), TIMEOUT_S, AS_ANN)),
+            lambda: first(stub.Watch(kv_pb2.WatchRequest(**key), TIMEOUT_S, AS_ANN)),
+            lambda: first(stub.Pipeline(iter([batch]), TIMEOUT_S, AS_ANN)),
+            lambda: stub.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease), TIMEOUT_S, AS_ANN),
+            lambda: stub.Set(kv_pb2.SetRequest(**key, value=b"w"), TIMEOUT_S, AS_ANN),
+        ]
+
+    say(admin, "DEL own:batches;ACL SETUSER ann -select +select|1")
+    for call in calls_in(2):
+        with pytest.raises(grpc.RpcError, match="'select' command") as refused:
+            call()
+        assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED
+    # The refused batch has not run in the database that the stream had selected before.
+    assert say(admin, "EXISTS own:batches") == [b":0\r\n"]
+    for db in (0, 1):
+        for call in calls_in(db):
+            call()
+    with http_of(node) as http:
+        http.auth = ("ann", "word")
+        for db, status in enumerate((200, 200, 403)):
+            answers = [http.get(f"/v1/{path}db={db}") for path in ("key?key=own:db&", "keys?", "count?", "survey?")]
+            answers.append(http.post("/v1/command", json={"command": ["GET", "own:db"], "db": db}))
+            assert {answer.status_code for answer in answers} == {status}
+
+    watch = stub.Watch(kv_pb2.WatchRequest(key=b"own:db", database=1), TIMEOUT_S, AS_ANN)
+    next(watch)
+    say(admin, "ACL SETUSER ann -select")
+    with pytest.raises(grpc.RpcError, match="'select' command"):
+        list(watch)

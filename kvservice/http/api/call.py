@@ -29,10 +29,10 @@ class Call:
         self._request_id = request_id
 
     def select(self, db: int) -> None:
-        """Select the database. Raises InvalidField."""
+        """Select the database. Raises InvalidField, NoPermission."""
         if db >= self.config.databases:
             raise InvalidField("db", f"{db} is out of range, allowed are 0..{self.config.databases - 1}")
-        self.session.db = db
+        self.session.select(db)
 
     def may(self, *command: bytes) -> bool:
         """Return whether the user may run a command, without adding an entry to ACL LOG."""

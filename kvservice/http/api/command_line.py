@@ -76,8 +76,6 @@ async def run_line(call: Call, body: LineRequest) -> LineResult:
             raise RequestError("DB index is out of range")
         return LineResult("OK", False, db)
     call.select(body.db)
-    if body.db:
-        call.require(b"SELECT", b"%d" % body.db)
     _check_connection(call, args)
     spec = call.replica.table.spec_for(checked(call, args))
     _check_wait(spec, args)

@@ -127,7 +127,8 @@ async def test_databases_stay_apart_while_the_stream_is_held_back(node: Node) ->
     for number in range(6):
         await call.write(batch(number, f"SET k {number}", "GET k", database=number % 3))
     [session] = running.replica.this_node.sessions.values()
-    await until(lambda: len(session.backlog) == 6)
+    # The second batch is not submitted until the first, which is for another database, has been answered.
+    await until(lambda: len(session.backlog) == 1)
     running.replica.pauses.unpause()
     assert [shown(await next_of(call)) for _ in range(6)] == [["OK", b"%d" % number] for number in range(6)]
     stored = [running.machine.databases[number].get(b"k") for number in range(4)]
