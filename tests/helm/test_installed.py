@@ -32,6 +32,8 @@ def upgrade(folder: Path, installed: dict[str, Manifest], values: str) -> tuple[
         ("persistence.size=16Gi", "Grow the volumes"),
         ("persistence.size=8G", "Grow the volumes"),
         ("persistence.storageClassName=fast", "persistence.storageClassName"),
+        ("persistence.annotations.a=b", "persistence.annotations"),
+        ("persistence.accessModes={ReadWriteOncePod}", "persistence.accessModes"),
         ("persistence.enabled=false", "persistence.enabled"),
     ],
 )

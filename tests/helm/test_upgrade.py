@@ -77,8 +77,9 @@ def test_voters_go_only_if_a_majority_of_the_others_is_ready(states: str, replic
 def test_without_a_leader_no_pod_that_exists_may_go(monkeypatch: pytest.MonkeyPatch, pods: int, named: str) -> None:
     hosts = [f"n-{ordinal}.peers" for ordinal in range(pods)]
     monkeypatch.setattr(prepare, "addresses_of", lambda host: ["127.0.0.1"] * (host in hosts))
-    said = prepare.leaderless_refusal(release(3))
+    said = prepare.leaderless_refusal(release(3), 0)
     assert said.partition(", and no leader")[0].removeprefix("replicaCount=3 would stop ") == named
+    assert "n-3, n-4, n-5, n-6," in prepare.leaderless_refusal(release(3), 7), "a pending pod has no address"
 
 
 def test_the_members_are_those_of_the_leader_whichever_node_was_asked() -> None:
@@ -187,6 +188,16 @@ def test_the_hook_of_an_install_tries_the_settings_and_the_variables() -> None:
     assert tried("settings.heartbeat_interval_ms=100") == (0, "")
     code, text = tried("settings.heartbeat_interval_ms=100", "REDAN_ELECTION_TIMEOUT_MS=150")
     assert (code, "less than twice heartbeat_interval_ms" in text) == (1, True), text
+
+
+def test_hooks_need_nothing_that_the_first_install_creates_after_them() -> None:
+    """Argo CD runs the hooks of an upgrade at the first sync too."""
+    values = "clientTls.issuedBy=certManager,clientTls.only=true,clientTls.authClients=yes,peerTls.issuedBy=certManager"
+    for name in ("-check", "-install"):
+        spec = one("Pod", "--set", values, ends=name)["spec"]
+        assert spec["serviceAccountName"] == "default"
+        needed = {volume["name"] for volume in spec.get("volumes", ()) if '"optional": true' not in json.dumps(volume)}
+        assert needed <= {"password", "cluster-secret"}
 
 
 def test_the_hook_knows_how_many_pods_a_release_can_have() -> None:

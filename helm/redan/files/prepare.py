@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 PEER_PORT = 7401
@@ -94,14 +95,19 @@ def rollout_refusal(release: Release, members: Sequence[Node]) -> str:
         return ""
     return (
         f"{names(down)} of {len(voters)} voters down: {release.pod(max(healthy))} would be replaced first, which "
-        "leaves no majority. Wait until all are ready. To go ahead and accept the outage, add --no-hooks"
+        "leaves no majority. Wait until all are ready. If only an upgrade can make them ready, see 'Repair a failed "
+        "upgrade' in the chart's README"
     )
 
 
-def leaderless_refusal(release: Release) -> str:
-    """Return why the number of pods must not change while the members are unknown; "" if no pod goes."""
-    pods = [release.pod(ordinal) for ordinal in range(release.replicas, PODS_MAX)]
-    leaving = [pod for pod in pods if addresses_of(f"{pod}.{release.domain}")]
+def leaderless_refusal(release: Release, replicas_before: int) -> str:
+    """Return why pods must not go while nobody can remove their nodes; "" if none goes."""
+    leaving = [
+        release.pod(ordinal)
+        for ordinal in range(release.replicas, PODS_MAX)
+        # DNS knows the pods that `kubectl scale` has added, but not those that are pending.
+        if ordinal < replicas_before or addresses_of(f"{release.pod(ordinal)}.{release.domain}")
+    ]
     if not leaving:
         return ""
     return (
@@ -217,6 +223,7 @@ def main() -> None:
     parser.add_argument("--name", help="name of the StatefulSet; without it, only the settings are checked")
     parser.add_argument("--domain", help="name of the service that gives each pod a name")
     parser.add_argument("--replicas", type=int, help="number of pods afterwards")
+    parser.add_argument("--replicas-file", type=Path, help="file with the number of pods so far, if there are any")
     parser.add_argument("--port", type=int, help="gRPC port of the nodes")
     arguments, for_ctl = parser.parse_known_args()
     check_settings(arguments.settings)
@@ -227,7 +234,8 @@ def main() -> None:
     cluster.refresh()
     if not cluster.leader:
         # The cluster is down, which this upgrade may repair, or the new values have other credentials than the nodes.
-        sys.exit(leaderless_refusal(release) or 0)
+        before = int(arguments.replicas_file.read_text()) if arguments.replicas_file.exists() else 0
+        sys.exit(leaderless_refusal(release, before) or 0)
     if reason := shrink_refusal(release, cluster.members) or rollout_refusal(release, cluster.members):
         sys.exit(reason)
     change_members(release, cluster)

@@ -24,6 +24,8 @@ without it: no pod template and no secret may depend on it. */ -}}
 {{- fail (printf "persistence.size is %v in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it, or follow \"Grow the volumes\" in the chart's README" $size) -}}
 {{- else if ne (.spec.storageClassName | default "") ($wanted.storageClassName | default "") -}}
 {{- fail (printf "persistence.storageClassName is %q in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it (helm upgrade --reuse-values)" (.spec.storageClassName | default "")) -}}
+{{- else if not (and (deepEqual .spec.accessModes $wanted.accessModes) (deepEqual (.metadata.annotations | default dict) ($wanted.annotations | default dict))) -}}
+{{- fail "Kubernetes lets no upgrade change persistence.accessModes or persistence.annotations. Keep them (helm upgrade --reuse-values)" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

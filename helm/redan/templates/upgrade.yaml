@@ -14,6 +14,8 @@ metadata:
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 300
+  # Argo CD runs this hook at the first sync too, when the chart's own account and certificates do not exist yet.
+  serviceAccountName: default
   initContainers:
     - name: credentials
       command: [python, -c, {{ .Files.Get "files/check_credentials.py" | toJson }}]
@@ -31,13 +33,22 @@ spec:
       command: [python, -c, {{ .Files.Get "files/prepare.py" | toJson }}]
       args:
         - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
+        - --replicas-file=/etc/redan-installed/replicas
         {{- include "redan.releaseArgs" . | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
       env: {{ include "redan.callerEnv" . | fromYamlArray | toJson }}
-      volumeMounts: {{ include "redan.callerMounts" . | fromYamlArray | toJson }}
+      volumeMounts:
+        - name: installed
+          mountPath: /etc/redan-installed
+          readOnly: true
+        {{- with include "redan.callerMounts" . }}{{ trim . | nindent 8 }}{{ end }}
   # A missing Secret is reported by the check, and does not keep this pod from starting.
-  volumes: {{ print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray | toJson }}
+  {{- $volumes := print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray }}
+  {{- range $volumes }}{{ if has .name (list "ca" "caller") }}{{ $_ := set .secret "optional" true }}{{ end }}{{ end }}
+  {{- /* Helm has not changed this ConfigMap yet. */}}
+  {{- $installed := dict "name" (printf "%s-replicas" (include "redan.fullname" .)) "optional" true }}
+  volumes: {{ append $volumes (dict "name" "installed" "configMap" $installed) | toJson }}
 {{- end }}
 
 {{- define "redan.releaseArgs" -}}
