@@ -12,12 +12,14 @@ import grpc
 import pytest
 
 from redan.raft.v1 import raft_pb2
+from replication.core.messages import InstallSnapshot
 from replication.peer_aliases import Aliases
 from replication.peers import PeerEvent
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.names import dropping_packets
 from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, until
 from tests.harness.peer_transports import each_transport  # noqa: F401
+from tests.harness.snapshots import MEMBERS, write_snapshot
 
 ALIASES = Aliases("pods.test", "services.test")
 NAME, ALIAS = "n2.pods.test", "n2.services.test"
@@ -69,6 +71,10 @@ async def calls_of_every_kind_arrive(n1: PeerNode, n2: PeerNode) -> None:
     async with await n1.forwarding("n2") as stream:
         stream.write(raft_pb2.ForwardRequest(term=7))
         assert (await stream.read()).term == 7
+    write_snapshot(n1.directory, n1.disk)
+    n1.peers.send_snapshot("n2", InstallSnapshot(4, 100, 3, MEMBERS))
+    await until(lambda: n1.listener.sent)
+    assert n1.listener.sent == [("n2", True)]
 
 
 @pytest.mark.usefixtures("each_transport")
