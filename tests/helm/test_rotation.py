@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from helm.redan.files import check_credentials, make_secret
+from helm.redan.files import check_credentials, make_secret, prepare
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import manifests, one, pod_spec_of
 from tests.released.programs import released_program
@@ -91,17 +91,33 @@ def test_only_a_skipped_step_is_refused(running, secrets, tmp_path, monkeypatch)
                 for name, value in mounted(spec, container, secrets, folder).items():
                     patch.setenv(name, value)
                 patch.setattr(sys, "argv", ["check", *arguments, f"--port={node.addresses['grpc'][1]}"])
+                folder.mkdir(exist_ok=True)
+                written = folder / "refusal"
+                patch.setattr(check_credentials, "REFUSAL", written)
+                check_credentials.main()
+                assert written.exists() == bool(refusal), values
                 if not refusal:
-                    check_credentials.main()
                     continue
-                with pytest.raises(SystemExit, match=refusal) as refused:
-                    check_credentials.main()
-                assert not any(
-                    one.decode() in str(refused.value) for files in secrets.values() for one in files.values()
-                )
+                hidden = [content.decode() for files in secrets.values() for content in files.values()]
+                assert not any(text in written.read_text() for text in hidden)
+                written.rename(folder / "kept")
                 # The only node of a release has nobody to be shut out by.
                 sys.argv.append("--replicas=1")
                 check_credentials.main()
+                assert not written.exists()
+
+                patch.setattr(prepare, "REFUSAL", folder / "kept")
+                patch.setattr(sys, "argv", ["prepare", "--settings="])
+                with pytest.raises(SystemExit, match=refusal):
+                    prepare.main()
+
+
+def test_both_containers_of_the_check_share_the_file_of_the_refusal():
+    spec = one("Pod", "--set", "auth.enabled=false,clusterSecret.enabled=false", ends="-check")["spec"]
+    (volume,) = [volume for volume in spec["volumes"] if "emptyDir" in volume]
+    assert check_credentials.REFUSAL == prepare.REFUSAL
+    for container in (*spec["initContainers"], *spec["containers"]):
+        assert {"name": volume["name"], "mountPath": str(prepare.REFUSAL.parent)} in container["volumeMounts"]
 
 
 def test_the_job_makes_alternate_secrets_but_none_that_the_operator_names_as_existing():

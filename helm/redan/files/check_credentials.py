@@ -4,9 +4,10 @@ The first new pod would be shut out by the others, or clients by some of the pod
 of a new pod, and tries them on every pod that is ready: the password on the gRPC port, and the cluster secret and the
 certificate on the peer port.
 
-Guarantees: exit code 1 only if a credential is unusable, or a ready pod rejects one. Pods that are not ready are not
+Guarantees: it refuses only if a credential is unusable, or a ready pod rejects one. Pods that are not ready are not
     asked, so an upgrade may repair them. Nor is the only node of a release. Nothing secret is printed.
 Leaves to the caller: the credentials, as the REDAN_… variables of a node and the REDANCTL_… variables of a job.
+    Failing the hook if REFUSAL exists (prepare.py): Helm does not show the log of an init container.
 """
 
 import argparse
@@ -39,6 +40,7 @@ except ImportError as error:
     print(f"this image is older than the chart, so the credentials are not checked: {error}", file=sys.stderr)
     sys.exit(0)
 
+REFUSAL = Path("/run/check/refusal")
 PEER_PORT = 7401
 VARIABLES = ("REDAN_REQUIREPASS", "REDAN_CLUSTER_SECRET", "REDAN_PEER_TLS_")
 ASK_SECONDS = 3.0
@@ -140,7 +142,7 @@ def refusals(connection: Connection, config: Config, ready: Sequence[str], pod_n
 
 
 def main() -> None:
-    """Ask the pods; end with exit code 1 if the release must not be changed."""
+    """Ask the pods; write the reason to REFUSAL if the release must not be changed."""
     parser = argparse.ArgumentParser(description="Try the credentials of an upgrade on the running nodes.")
     parser.add_argument("--replicas", type=int, required=True, help="number of pods afterwards")
     parser.add_argument("--name", required=True, help="name of the StatefulSet")
@@ -155,6 +157,9 @@ def main() -> None:
     files: dict[str, Any] = {
         name: Path(path) for name in ("cacert", "cert", "key") if (path := os.getenv(f"REDANCTL_{name.upper()}"))
     }
+    if not all(path.exists() for path in files.values()):
+        print("the certificates for clients do not exist yet, so the credentials are not checked", file=sys.stderr)
+        return
     user, server_name = os.getenv("REDANCTL_USER"), os.getenv("REDANCTL_SERVER_NAME")
     connection = connection_of(endpoints, user, arguments.password_file, server_name=server_name, **files)
     with ThreadPoolExecutor(len(connection.endpoints)) as pool:
@@ -165,9 +170,10 @@ def main() -> None:
     try:
         config = new_credentials(is_issued_later=arguments.issued_later)
     except ConfigError as error:
-        sys.exit(f"the new credentials cannot be used: {error}")
+        REFUSAL.write_text(f"the new credentials cannot be used: {error}", encoding="utf-8")
+        return
     if found := list(refusals(connection, config, ready, f"{arguments.name}-0.{arguments.domain}")):
-        sys.exit("\n".join([*found, STEPS]))
+        REFUSAL.write_text("\n".join([*found, STEPS]), encoding="utf-8")
 
 
 if __name__ == "__main__":

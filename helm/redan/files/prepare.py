@@ -1,7 +1,7 @@
 """Prepares the cluster for an upgrade or a rollback, or refuses it. Helm runs this before it changes any object.
 
 Guarantees: nothing is changed unless all of these hold; otherwise the exit code is 1, with the reason:
-    - this image accepts the new settings;
+    - this image accepts the new settings, and the nodes accept the new credentials;
     - if pods go, a leader answers, and enough of the pods that stay are ready voters;
     - replacing the pods one at a time keeps a majority that exists now.
     Then the nodes of the pods that go are removed, one at a time, and every pod that stays or comes is made a member.
@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+REFUSAL = Path("/run/check/refusal")  # written by check_credentials.py
 PEER_PORT = 7401
 PODS_MAX = 7
 DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
@@ -226,6 +227,8 @@ def main() -> None:
     parser.add_argument("--replicas-file", type=Path, help="file with the number of pods so far, if there are any")
     parser.add_argument("--port", type=int, help="gRPC port of the nodes")
     arguments, for_ctl = parser.parse_known_args()
+    if REFUSAL.exists():
+        sys.exit(REFUSAL.read_text(encoding="utf-8"))
     check_settings(arguments.settings)
     if not arguments.name:
         return

@@ -9,6 +9,7 @@ kind: Pod
 {{- include "redan.pod" (list . "task" (include "redan.installPod" .)) | nindent 0 }}
 
 {{- define "redan.checkPod" }}
+{{- $mounts := print (include "redan.callerMounts" .) "\n- {name: refusal, mountPath: /run/check}" }}
 metadata:
   {{- include "redan.hookMetadata" (list . "check" "pre-upgrade,pre-rollback") | nindent 2 }}
 spec:
@@ -27,7 +28,7 @@ spec:
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
       env: {{ print (include "redan.callerEnv" .) (include "redan.credentialEnv" .) | fromYamlArray | toJson }}
-      volumeMounts: {{ print (include "redan.callerMounts" .) (include "redan.credentialMounts" .) | fromYamlArray | toJson }}
+      volumeMounts: {{ print $mounts (include "redan.credentialMounts" .) | fromYamlArray | toJson }}
   containers:
     - name: check
       command: [python, -c, {{ .Files.Get "files/prepare.py" | toJson }}]
@@ -42,10 +43,11 @@ spec:
         - name: installed
           mountPath: /etc/redan-installed
           readOnly: true
-        {{- with include "redan.callerMounts" . }}{{ trim . | nindent 8 }}{{ end }}
+        {{- trim $mounts | nindent 8 }}
   # A missing Secret is reported by the check, and does not keep this pod from starting.
   {{- $volumes := print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray }}
   {{- range $volumes }}{{ if has .name (list "ca" "caller") }}{{ $_ := set .secret "optional" true }}{{ end }}{{ end }}
+  {{- $volumes = append $volumes (dict "name" "refusal" "emptyDir" (dict "sizeLimit" "1Mi")) }}
   {{- /* Helm has not changed this ConfigMap yet. */}}
   {{- $installed := dict "name" (printf "%s-replicas" (include "redan.fullname" .)) "optional" true }}
   volumes: {{ append $volumes (dict "name" "installed" "configMap" $installed) | toJson }}
