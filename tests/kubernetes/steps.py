@@ -37,9 +37,15 @@ def expect_refusal(release: Release, options: str) -> None:
     expect(containers_of(release) == before, f"{options} was refused, but pods changed")
 
 
+def delete_pods(release: Release, which: str) -> None:
+    # kubectl can wait for ever if the StatefulSet creates a pod of the same name just as it begins to watch.
+    release.namespace.run(f"kubectl delete pod --wait=false {which}")
+
+
 def delete_volumes(release: Release, pods: list[str]) -> None:
     claims = " ".join(f"data-{pod}" for pod in pods)
-    release.namespace.run(f"kubectl delete pvc {claims} --wait=false; kubectl delete pod {' '.join(pods)}")
+    release.namespace.run(f"kubectl delete pvc {claims} --wait=false")
+    delete_pods(release, " ".join(pods))
 
 
 @step
@@ -104,7 +110,7 @@ def delete_leader(drill: Drill) -> None:
     release = drill.running(3)
     leader = release.leader()
     with drill.under_writes("delete the leader's pod"):
-        release.namespace.run(f"kubectl delete pod {leader}")
+        delete_pods(release, leader)
         release.wait_until_healthy(3)
 
 
@@ -120,7 +126,7 @@ def restart(drill: Drill) -> None:
 def delete_all(drill: Drill) -> None:
     release = drill.running(3)
     with drill.under_writes("delete all pods at once", is_planned=False):
-        release.namespace.run(f"kubectl delete pod {NODES}")
+        delete_pods(release, NODES)
         release.wait_until_healthy(3)
 
 
