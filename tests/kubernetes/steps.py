@@ -235,8 +235,8 @@ def other_namespace(drill: Drill) -> None:
     old.namespace.delete()
     new.install(drill.image, 3)
     with drill.under_writes("serve from copies of the volumes in another namespace"):
-        members = json.dumps(new.status())
-        expect(old.namespace.name not in members, f"a member still has its old address: {members}")
+        # The leader records one address a second.
+        wait_until(lambda: (status := new.status()) and old.namespace.name not in json.dumps(status), "new addresses")
 
 
 @step
