@@ -30,7 +30,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     (folder / "password").write_text(PASSWORD, encoding="utf-8")
     (folder / "damaged.pem").write_bytes(made.ca.read_bytes()[:200])
     openssl("pkey", "-in", str(made.good.key), "-aes128", "-passout", "pass:secret", "-out", str(folder / "locked.key"))
-    for file in made.good:
+    for file in (made.good.certificate, made.good.key, made.good.authority):
         (folder / f"windows-{file.name}").write_bytes(codecs.BOM_UTF8 + file.read_bytes().replace(b"\n", b"\r\n"))
     return made
 
