@@ -143,6 +143,8 @@ class Bench:
         # As a follower it forwards every call. Batches need a log that is shared with a leader (FakeCluster).
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]
         self.replica.router.scripts.is_slice_over = lambda: False
+        # On a busy machine any entry could outlast a real slice, and tests apply the next entry without waiting for it.
+        self.replica.runner.long_entries.first_slice_ns = 1 << 60
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""
