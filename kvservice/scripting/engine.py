@@ -73,6 +73,10 @@ NewHost: TypeAlias = Callable[[dict[bytes, bytes], dict[bytes, Call], int], Host
 """Takes the Lua sources and the services that the sandbox calls, both by name, and the memory limit."""
 
 
+class _Killed(BaseException):
+    """Unwinds a command of a killed script. As an ``Exception`` it would be taken for a bug in that command."""
+
+
 class Engine:
     """The scripts of one node."""
 
@@ -88,7 +92,7 @@ class Engine:
         self._libraries: dict[bytes, int] = {}
         """The numbers under which the sandbox keeps compiled sources."""
         self._source_bytes = 0
-        self._is_running = False
+        self._is_running = self._is_entered = False
         self._killed_with: RedanError | None = None
 
     def run(self, task: Task, call: Call) -> Reply:
@@ -132,6 +136,11 @@ class Engine:
             if self._host is not None:
                 self._host.stop()
 
+    def unwind_if_killed(self) -> None:
+        """End a killed script even in the middle of a long command. Call it wherever the script could pause."""
+        if self._is_entered and self._killed_with is not None:
+            raise _Killed
+
     def _enter(self, entry: int, task: Task, call: Call) -> Any:
         """Compile the source if it is new, and call an entry. Return its result, or why it did not run to its end."""
         assert not self._is_running, "one script runs at a time"
@@ -147,7 +156,13 @@ class Engine:
                     result = number = self._compile(task.source, is_library)
                 host = self._host
                 if isinstance(number, int) and host is not None and entry != _COMPILE_SCRIPT and not self._killed_with:
-                    result = host.enter(entry, number, task.function, task.seed, task.keys, task.arguments, call)
+                    self._is_entered = True
+                    try:
+                        result = host.enter(entry, number, task.function, task.seed, task.keys, task.arguments, call)
+                    except _Killed:
+                        pass
+                    finally:
+                        self._is_entered = False
             except MemoryError:
                 self.kill(ScriptStopped(NO_MEMORY))
             except BaseException:

@@ -90,7 +90,7 @@ class ScriptScheduler:
         self._router = router
         self._timers = timers
         self._draft = Draft(runner.machine, runner.machine.new_context())
-        self._slices = Sliced(lambda: self.is_slice_over())
+        self._slices = Sliced(self._should_pause)
         self._host: SchedulerHost
         self._runs: ScriptRuns
         self._waiting: list[Call] = []
@@ -203,6 +203,13 @@ class ScriptScheduler:
         elif self._script_began[0] != self._runs.started_count:
             self._script_began = self._runs.started_count, self._timers.now()
         return is_paused
+
+    def _should_pause(self) -> bool:
+        if not self.is_slice_over():
+            return False
+        if self._runs.running is not None:
+            self._host.engine.unwind_if_killed()
+        return True
 
     def _is_time_up(self) -> bool:
         return perf_counter_ns() >= self._until_ns

@@ -76,6 +76,9 @@ class HeldEngine:
     def kill(self, error):
         self._error = error
 
+    def unwind_if_killed(self):
+        """Do nothing: these scripts pause only after their commands."""
+
     def work(self, count=1000):
         """Let so many scripts of the running batch end."""
         self._may_end = count
@@ -555,3 +558,33 @@ def test_scripts_start_over_if_an_entry_comes_before_theirs() -> None:
     for _ in range(2):
         run_one_entry(bench)
     assert peer.taken() == [11]
+
+
+@pytest.mark.parametrize("call", ["call", "pcall"])
+@pytest.mark.parametrize("long_write", ["'ZUNIONSTORE','to',2,'z','z'", "'ZREMRANGEBYRANK','z',0,-2"])
+def test_a_kill_does_not_wait_for_the_end_of_a_long_command(call, long_write):
+    bench = Bench()
+    peer, scripts = bench.peer(), bench.replica.router.scripts
+    for first in range(0, 20_000, 2000):
+        bench.run(peer, "ZADD z " + " ".join(f"{number} m{number}" for number in range(first, first + 2000)))
+    used_bytes, checks = bench.machine.memory.used_bytes, []
+    scripts.is_slice_over, scripts.pause_seconds = lambda: checks.append(None) or True, 0.001
+    bench.send(peer, f"EVAL redis.call('SET','k','v');redis.{call}({long_write});redis.call('SET','l','v') 0")
+
+    def run_slice():
+        bench.turn()
+        bench.fire_timers()
+
+    for _ in range(5):
+        run_slice()
+    assert scripts.is_running
+    scripts.kill("SCRIPT KILL")
+    checks.clear()
+    while scripts.is_running:
+        run_slice()
+    assert len(checks) < 5, "the command has about forty pieces"
+    scripts.is_slice_over = lambda: False
+    replies = bench.run(peer, "DBSIZE", "ZCARD z", "EVAL return(redis.call('ZSCORE','z','m7')) 0")
+    assert texts(replies[:1]) == ["ERR Script killed by user with SCRIPT KILL."]
+    assert replies[1:] == [1, 20_000, b"7"]
+    assert bench.machine.memory.used_bytes == used_bytes
