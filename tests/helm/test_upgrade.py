@@ -196,7 +196,8 @@ def test_hooks_need_nothing_that_the_first_install_creates_after_them() -> None:
     for name in ("-check", "-install"):
         spec = one("Pod", "--set", values, ends=name)["spec"]
         assert spec["serviceAccountName"] == "default"
-        needed = {volume["name"] for volume in spec.get("volumes", ()) if '"optional": true' not in json.dumps(volume)}
+        of_objects = [volume for volume in spec.get("volumes", ()) if "emptyDir" not in volume]
+        needed = {volume["name"] for volume in of_objects if '"optional": true' not in json.dumps(volume)}
         assert needed <= {"password", "cluster-secret"}
 
 
