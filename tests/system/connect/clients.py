@@ -3,6 +3,7 @@
 # ruff: noqa: RET504
 
 import asyncio
+import os
 import sys
 import threading
 from functools import cache
@@ -23,7 +24,6 @@ from redis.retry import Retry
 password = sys.argv[1]
 (host, port), *nodes = [(address.split(":")[0], int(address.split(":")[1])) for address in sys.argv[2:]]
 loop = asyncio.new_event_loop()
-printing = threading.Lock()
 
 
 def redis_py():
@@ -112,8 +112,8 @@ def increment(name, key):
         result = result_of(lambda: connected(name).incr(key))
     except Exception as error:
         result = f"{type(error).__name__}: {error}"
-    with printing:
-        print(key, *str(result).split(), flush=True)
+    # In one write, because glide's threads log to standard output too.
+    os.write(sys.stdout.fileno(), f"{key} {' '.join(str(result).split())}\n".encode())
 
 
 threading.Thread(target=loop.run_forever, daemon=True).start()
