@@ -6,7 +6,8 @@ the first version that can. A cluster uses it only once every member has announc
 1. Keys, members, and the replies kept for request-id deduplication.
 2. Transactions, scripts, the other state tables (kvservice/state_machine/tables/registry), and the origin header that
    identifies forwarded calls in an entry (kvservice/protocol/origins).
-3. Corrections to what some entries do and return. Entries from before this level replay as they did then.
+3. Commands and options that came after Redis 7.2, and corrections to what some entries do and return. Entries from
+   before this level replay as they did then.
 """
 
 from typing import Final

@@ -19,6 +19,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
+from replication.feature_level import NEWEST_LEVEL
 
 CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
 """Longest command in a cluster: the longest value, with room for its key and options."""
@@ -67,6 +68,13 @@ def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError |
     return RequestError(f"'{name}' is {size} bytes long, and {nodes} takes commands of at most {allowed} bytes")
 
 
+def too_new(spec: CommandSpec) -> NewerVersionNeeded:
+    """Return the error for a command, or an option of it, that the cluster's feature level does not allow yet."""
+    return NewerVersionNeeded(
+        f"'{spec.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
+    )
+
+
 def refusal(
     spec: CommandSpec, args: Args, session: Session, node_refusal: RedanError | None, key_bytes_max: int, level: int
 ) -> RedanError | None:
@@ -90,11 +98,9 @@ def refusal(
     if session.is_monitor and spec.needs_leader:
         # Redis treats a monitor as a replica, hence the text.
         return RequestError("Replica can't interact with the keyspace")
-    if spec.level > level or (spec.find_level is not None and spec.find_level(args) > level):
+    if level < NEWEST_LEVEL and spec.level_for(args) > level:
         # A node that is loading may still reach that level, so its client is told to retry.
-        return node_refusal or NewerVersionNeeded(
-            f"'{spec.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
-        )
+        return node_refusal or too_new(spec)
     keys = spec.keys_of(args)
     if keys and max(map(len, keys)) > key_bytes_max:
         length = next(len(key) for key in keys if len(key) > key_bytes_max)

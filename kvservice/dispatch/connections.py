@@ -30,7 +30,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
-from replication.feature_level import OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 
 class Connections:
@@ -112,6 +112,7 @@ class Connections:
             or self._pauses.is_paused
             or self._monitoring
             or (spec.level != OLDEST_LEVEL and spec.level > self._machine.level)
+            or (spec.find_level is not None and self._has_too_new_options(spec.find_level, commands))
             # The session is unauthenticated, limited by ACL rules, inside MULTI, subscribed, or tracking keys.
             or not session.takes_fast_path
             # Only the first command was checked, which says nothing about different ones after it.
@@ -160,6 +161,11 @@ class Connections:
                 # One of the reads needs a log entry first, as for a key that has expired by the clock only.
                 call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
                 self.replica.finish_reads(call, replies)
+
+    def _has_too_new_options(self, find_level: Callable[[Args], int], commands: list[Args]) -> bool:
+        """Return whether a command may need a higher feature level than the cluster has."""
+        level = self._machine.level
+        return level < NEWEST_LEVEL and (not are_alike(commands) or max(map(find_level, commands)) > level)
 
     def _may_be_too_long(self, commands: list[Args]) -> bool:
         """Return whether a key or a command might exceed its limit. The commands have equally many arguments."""

@@ -182,7 +182,8 @@ class CommandSpec:
     """For a wrapper: returns its commands, in a Context, as ``Several`` (commands/base/nested) and runs none. Next to a
     script they run one by one, because the log records the effect of each (dispatch/scripts/runs)."""
     find_level: Callable[[Args], int] | None = None
-    """Returns the feature level that the arguments need, if that can be higher than ``level``."""
+    """Returns the feature level that the arguments need, if that can be higher than ``level``. It raises nothing.
+    It only gives clients a clear refusal: the command's function must check ``ctx.tables.level`` too."""
     counts_as: CommandSpec | None = None
     """For an internal command: the public command under which the statistics count it."""
     level: int = OLDEST_LEVEL
@@ -273,6 +274,10 @@ class CommandSpec:
             return ()
         last = key_spec.last if key_spec.last >= 0 else len(args) + key_spec.last
         return args[key_spec.first : last + 1 : key_spec.step]
+
+    def level_for(self, args: Args) -> int:
+        """Return the feature level that the command needs with these arguments."""
+        return self.level if self.find_level is None else max(self.level, self.find_level(args))
 
     def may_be_long(self, args: Args) -> bool:
         """Return whether ``begin`` should be tried."""

@@ -170,6 +170,11 @@ class Draft:
         self._is_exact = True
         """Whether the journal holds exactly what ``writes`` do to the keys, and they change no table."""
 
+    @property
+    def level(self) -> int:
+        """The cluster's feature level. No write of a higher level may enter a draft."""
+        return self._machine.level
+
     def begin(self, stamp_ms: int, *, follows_watches: bool) -> None:
         """Begin a draft at a frozen time. ``follows_watches``: it may have an EXEC, which its writes must abort."""
         self._stamp_ms, self._follows_watches = stamp_ms, follows_watches

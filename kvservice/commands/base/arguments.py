@@ -7,11 +7,13 @@ Reference: the Redis command pages of SET, GETEX and SETBIT.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX, STRING_BYTES_MAX, compact
 from kvservice.protocol.table import Args
+from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
 NOT_POSITIVE: Final = "value is out of range, must be positive"
@@ -41,6 +43,19 @@ def at_least(lowest: int, text: bytes, refusal: str) -> int:
     if number < lowest:
         raise RequestError(refusal)
     return number
+
+
+def level_of_words(words: str, start: int, stop: int | None = None) -> Callable[[Args], int]:
+    """Return the ``find_level`` of a command whose options ``words``, in ``args[start:stop]``, are new in level 3.
+
+    No key or value may stand in that range: a call that works on an older release must not be refused.
+    """
+    new_words = frozenset(words.encode().split())
+
+    def find_level(args: Args) -> int:
+        return OLDEST_LEVEL if new_words.isdisjoint(map(bytes.upper, args[start:stop])) else CORRECTED_LEVEL
+
+    return find_level
 
 
 def bit_offset(text: bytes, bits_per_step: int = 0) -> int:

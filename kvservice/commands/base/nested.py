@@ -81,7 +81,8 @@ class Inside:
 
     def level_of(self, args: Args) -> int:
         """Return the highest feature level of the commands inside."""
-        return max([spec.level for spec in set(self._specs_for(self._cut(args)))], default=OLDEST_LEVEL)
+        commands = self._cut(args)
+        return max(map(CommandSpec.level_for, self._specs_for(commands), commands), default=OLDEST_LEVEL)
 
     def check_growth(self, args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
         """Check each command as if the earlier ones had run: together they may make a value too long."""

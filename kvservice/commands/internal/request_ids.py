@@ -98,7 +98,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
 
     def level_of(args: Args) -> int:
         spec, command = inner(args)
-        return spec.level if spec.find_level is None else max(spec.level, spec.find_level(command))
+        return spec.level_for(command)
 
     def check_growth(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
         spec, command = inner(args)

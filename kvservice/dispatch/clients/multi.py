@@ -28,6 +28,7 @@ from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, R
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import NAME_OF, Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
+from replication.feature_level import NEWEST_LEVEL
 
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """The spec and the arguments to run, and the error if the command is refused."""
@@ -151,7 +152,8 @@ class Transactions:
         name = name_for(specs, is_watching=False)
         internal_spec = table.find_any(name)
         assert internal_spec is not None
-        level = max(spec.level for spec in (internal_spec, *specs))
+        # A shape does not show options, so it needs the highest level that they could.
+        level = max([internal_spec.level, *(NEWEST_LEVEL if spec.find_level else spec.level for spec in specs)])
         answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
         shape = Shape(name, internal_spec, level, answered(cast("Reply", answers)))
         if len(inside) <= SHAPE_COMMANDS_MAX:

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import database_of
 from kvservice.commands.scripting.scripts import Work
-from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long
+from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long, too_new
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.values import cost_of
 from kvservice.observability.stats import Stats
@@ -143,7 +143,9 @@ class ScriptCommands:
         if args[0] == MAY:
             return self._may(args[1:])
         spec = self._table.find(args[0])
-        if spec is not None and self._usage_of(spec).is_plain and (args[0].isupper() or args[0].islower()):
+        # Plain calls skip the check of the feature level, which never falls.
+        is_plain = spec is not None and self._usage_of(spec).is_plain and spec.level <= self._draft.level
+        if spec is not None and is_plain and (args[0].isupper() or args[0].islower()):
             self._plain_by_name[args[0]] = self._usage_of(spec)
         if spec is not None and spec.subcommands and len(args) > 1:
             spec = spec.subcommands.get(args[1].upper())
@@ -168,6 +170,8 @@ class ScriptCommands:
             return WRONG_COUNT
         if "noscript" in spec.flags:
             return NOT_ALLOWED
+        if spec.level > self._draft.level:
+            return too_new(spec)
         if spec.is_write and self._work.read_only:
             return READ_ONLY
         forbids = self._session.forbids
