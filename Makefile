@@ -98,7 +98,7 @@ client-unit-tests: clients
 	.ci/clients/test_all
 
 .PHONY: tools
-tools: debian-tools user-tools clients image chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
+tools: debian-tools servers user-tools clients image chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
@@ -163,12 +163,16 @@ debian-tools: install ## As root, install the programs from Debian that test-all
 clients: user-tools ## Build the clients in all languages, into build/clients
 	@.ci/clients/build_all
 
+.PHONY: servers
+servers: ## Put Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
+	@.ci/install/servers
+
 .PHONY: checker-tools
-checker-tools: ## Put the checkers of histories and Redis 7.2 into build/checker-tools
+checker-tools: servers ## Put the checkers of histories and Redis 7.2 into build/checker-tools
 	@.ci/install/checker_tools
 
 .PHONY: bench-tools
-bench-tools: ## Put Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+bench-tools: servers ## Put Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
 	@.ci/install/bench_tools
 
 .PHONY: chart-tools

@@ -3,9 +3,10 @@
 import os
 from pathlib import Path
 
-BUILD = Path(__file__).resolve().parents[2] / "build"
+from tests.harness.oracle import BUILD, REDIS_7_2
+
 HISTORIES = BUILD / "checker-tools" / "histories"
-REDIS_SERVER = Path(os.environ.get("REDIS_SERVER") or BUILD / "checker-tools" / "redis" / "bin" / "redis-server")
+REDIS_SERVER = Path(os.environ.get("REDIS_SERVER") or REDIS_7_2.path)
 
 
 def missing(*tools: Path) -> str:

@@ -1,4 +1,7 @@
-"""The oracle: a real redis-server to compare with.
+"""The oracle: a real server to compare with.
+
+``Oracle()`` is the installed redis-server, the only one that `make test` may need. ``Oracle(server=REDIS_8_8)`` is one
+that `make servers` installs; a test that uses it has the marker ``tools``.
 
 Guarantees: ``send`` writes all commands at once and returns one raw RESP2 reply for each, or raises within the timeout.
 Leaves to the caller: FLUSHALL between conversations.
@@ -13,13 +16,34 @@ import tempfile
 import time
 from pathlib import Path
 from types import TracebackType
-from typing import Protocol
+from typing import NamedTuple, Protocol
+
+import pytest
 
 from tests.harness.resp2 import IncompleteError, bulk_of, encode_command, end_of_reply
 
 REDIS_SERVER = shutil.which("redis-server")
+VERSION_FIELDS = ("redis_version:", "valkey_version:")
 TIMEOUT_S = 20.0
 READ_BYTES = 1 << 18
+BUILD = Path(__file__).resolve().parents[2] / "build"
+RECORDED = Path(__file__).resolve().parents[1] / "recorded"
+"""What the newer servers have answered, in a folder for each."""
+
+
+class Server(NamedTuple):
+    """A program to compare with."""
+
+    name: str
+    version: tuple[int, int]
+    path: Path
+
+
+REDIS_7_0 = Server("redis-7.0", (7, 0), Path(REDIS_SERVER or "/usr/bin/redis-server"))
+REDIS_7_2 = Server("redis-7.2", (7, 2), BUILD / "checker-tools/redis/bin/redis-server")
+REDIS_8_8 = Server("redis-8.8", (8, 8), BUILD / "bench-tools/redis/bin/redis-server")
+VALKEY_9_1 = Server("valkey-9.1", (9, 1), BUILD / "bench-tools/valkey/bin/valkey-server")
+NEWER_SERVERS = (REDIS_7_2, REDIS_8_8, VALKEY_9_1)
 
 
 class Conversation(Protocol):
@@ -59,20 +83,23 @@ class Connection:
 
 
 class Oracle:
-    """A redis-server of our own on a Unix socket, without persistence. Use it as a context manager."""
+    """A server of our own on a Unix socket, without persistence. Use it as a context manager."""
 
-    def __init__(self, *options: str) -> None:
-        assert REDIS_SERVER is not None, "redis-server is not installed"
+    def __init__(self, *options: str, server: Server = REDIS_7_0) -> None:
+        if not server.path.exists():
+            pytest.skip(f"{server.name} is not installed; run `make install servers`")
+        self.server = server
         self.folder = tempfile.TemporaryDirectory(prefix="oracle-")
         path = Path(self.folder.name) / "redis.sock"
-        command = [REDIS_SERVER, "--port", "0", "--unixsocket", str(path), "--save", "", "--appendonly", "no"]
+        command = [server.path, "--port", "0", "--unixsocket", str(path), "--save", "", "--appendonly", "no"]
         self.process = subprocess.Popen(
             [*command, "--dir", self.folder.name, *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )
         try:
             self.connection = Connection(self._connected(path))
             fields = bulk_of(self.send([[b"INFO", b"server"]])[0]).decode().split("\r\n")
-            version = next(field.partition(":")[2] for field in fields if field.startswith("redis_version:"))
+            # Valkey claims to be Redis 7.2, and gives its own version after that.
+            *_, version = (field.partition(":")[2] for field in fields if field.startswith(VERSION_FIELDS))
             self.version = tuple(map(int, version.split(".")))
         except BaseException:
             self.close()

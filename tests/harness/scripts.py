@@ -9,7 +9,8 @@ Layout of a script::
     "hello\\x00world"
 
 A line ``@7.2`` before a command says that only servers from that version on answer so. Every script begins with an
-empty keyspace in database 0.
+empty keyspace in database 0. A script in a folder such as ``redis-8.8`` or ``valkey-9.1`` has the replies of that
+server; all others have those of the installed redis-server.
 
 Guarantees: ``rewritten`` changes nothing but replies. ``python -m tests.harness.scripts FILE…`` rewrites files with
 what a real redis-server answers; replies to commands marked for a newer version are left alone.
@@ -22,8 +23,10 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from kvservice.protocol.table import CommandTable
-from tests.harness.oracle import Conversation, Oracle
+from tests.harness.oracle import NEWER_SERVERS, REDIS_7_0, Conversation, Oracle, Server
 from tests.harness.resp2 import shown
 
 SCRIPTS = Path(__file__).parent.parent / "scripts" / "commands"
@@ -44,6 +47,23 @@ class Step(NamedTuple):
     command: list[bytes]
     expected: str
     since: tuple[int, ...]
+
+
+def server_of(path: Path) -> Server:
+    """Return the server whose replies a script has."""
+    return next((server for server in NEWER_SERVERS if server.name == path.parent.name), REDIS_7_0)
+
+
+def scripts_in(folder: Path, *, for_their_servers: bool = False) -> list[object]:
+    """Return the scripts of a folder as parameters of a test, which may be one that starts their servers."""
+    return [
+        pytest.param(
+            path,
+            id=str(path.relative_to(folder).with_suffix("")),
+            marks=[pytest.mark.tools] if for_their_servers and server_of(path) != REDIS_7_0 else [],
+        )
+        for path in sorted(folder.rglob("*.txt"))
+    ]
 
 
 def words_of(line: str) -> list[bytes]:
@@ -121,8 +141,8 @@ def rewritten(text: str, conversation: Conversation, version: tuple[int, ...]) -
 
 def main(paths: list[str]) -> None:
     """Rewrite scripts with what a real redis-server answers."""
-    with Oracle() as oracle:
-        for path in map(Path, paths):
+    for path in map(Path, paths):
+        with Oracle(server=server_of(path.resolve())) as oracle:
             path.write_text(rewritten(path.read_text(), oracle, oracle.version))
 
 

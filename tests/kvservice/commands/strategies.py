@@ -42,6 +42,7 @@ from tests.kvservice.commands.makers import (
     some,
     word,
 )
+from tests.kvservice.commands.newer_calls import NEWER, NEWER_STORES
 from tests.kvservice.commands.sorted_set_calls import SORTED_SET_STORE, SORTED_SETS
 from tests.kvservice.commands.stream_calls import STREAM_STORE, STREAMS
 
@@ -214,6 +215,9 @@ ARGUMENTS: dict[str, Maker] = (
     | PLACES
     | HYPERLOGLOGS
 )
+"""What Redis 7.0 understands."""
+EVERY_COMMAND = sorted({*ARGUMENTS, *NEWER})
+"""With what it lacks, for tests that do not compare with it."""
 
 WIPERS = {"flushall", "flushdb", "swapdb"}
 """Commands after which there is little left to talk about come less often."""
@@ -238,9 +242,12 @@ STORES = {
 }
 
 
-def call_of(name: str, chance: Random) -> Call:
+EVERY_STORE = STORES | NEWER_STORES
+
+
+def call_of(name: str, chance: Random, makers: dict[str, Maker] = ARGUMENTS) -> Call:
     """Return a call of one command; one in forty has an argument too few or too many."""
-    call = [*word(name.upper().encode())(chance), *ARGUMENTS[name](chance)]
+    call = [*word(name.upper().encode())(chance), *makers[name](chance)]
     roll = chance.random()
     # Without a count SPOP pops what chance wants, and PFCOUNT of one key changes it in Redis.
     if roll < 0.0125 and name not in ("spop", "pfcount"):
@@ -256,10 +263,18 @@ def pool_of(name: str) -> tuple[Call, ...]:
 
 
 @cache
+def whole_pool_of(name: str) -> tuple[Call, ...]:
+    """Return many calls of one of ``EVERY_COMMAND``, also with the options that Redis 7.0 lacks."""
+    chance = Random(name)
+    newer = [call_of(name, chance, NEWER) for _ in range(POOL_SIZE)] if name in NEWER else []
+    return (*(pool_of(name) if name in ARGUMENTS else ()), *newer)
+
+
+@cache
 def stores(kind: str = "strings") -> tuple[Call, ...]:
     """Return many calls that store something."""
     chance = Random("stores")
-    return tuple(sorted((STORES[kind](chance) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
+    return tuple(sorted((EVERY_STORE[kind](chance) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
 
 
 def conversations(

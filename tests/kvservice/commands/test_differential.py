@@ -23,7 +23,7 @@ from tests.kvservice.commands.hash_and_set_calls import HASHES, SETS
 from tests.kvservice.commands.hyperloglog_calls import HYPERLOGLOGS
 from tests.kvservice.commands.list_calls import LISTS
 from tests.kvservice.commands.sorted_set_calls import SORTED_SETS
-from tests.kvservice.commands.strategies import ARGUMENTS, BITS, GENERIC, STRINGS, conversations
+from tests.kvservice.commands.strategies import ARGUMENTS, BITS, EVERY_COMMAND, GENERIC, STRINGS, conversations
 from tests.kvservice.commands.stream_calls import STREAMS
 
 CONVERSATIONS = {
@@ -106,7 +106,7 @@ SLOW = {"pfselftest"}
 def test_every_data_command_has_a_strategy() -> None:
     specs = [spec for spec in TABLE.specs if spec.plane is Plane.DATA and spec.group not in ELSEWHERE]
     named = {spec.name for spec in specs if "blocking" not in spec.flags or spec.name in ARGUMENTS}
-    assert named == set(ARGUMENTS) | SLOW
+    assert named == set(EVERY_COMMAND) | SLOW
 
 
 def test_a_planted_difference_is_found(oracle: Oracle) -> None:

@@ -8,22 +8,24 @@ import pytest
 
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
-from tests.harness.scripts import ALWAYS, SCRIPTS, replies_to, rewritten, steps_of, words_of
+from tests.harness.scripts import ALWAYS, SCRIPTS, replies_to, rewritten, scripts_in, server_of, steps_of, words_of
 
-FILES = sorted(SCRIPTS.glob("*.txt"))
+FILES = scripts_in(SCRIPTS)
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", FILES)
 def test_our_commands_follow_the_script(ours: InProcess, path: Path) -> None:
     steps = steps_of(path.read_text())
     for step, reply in zip(steps, replies_to(steps, ours), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_real_redis_server_follows_the_script(oracle: Oracle, path: Path) -> None:
+@pytest.mark.parametrize("path", scripts_in(SCRIPTS, for_their_servers=True))
+def test_a_real_redis_server_follows_the_script(path: Path) -> None:
     steps = steps_of(path.read_text())
-    for step, reply in zip(steps, replies_to(steps, oracle), strict=True):
+    with Oracle(server=server_of(path)) as oracle:
+        replies = replies_to(steps, oracle)
+    for step, reply in zip(steps, replies, strict=True):
         assert reply == step.expected or step.since > oracle.version, f"{path.name}:{step.line_number}"
 
 

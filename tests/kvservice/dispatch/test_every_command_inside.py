@@ -13,7 +13,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import QUEUED, Reply
 from kvservice.protocol.table import CommandSpec
-from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
+from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
 from tests.kvservice.fake_node import START_MS, Bench, Peer
 
 CALLS = 30
@@ -40,8 +40,8 @@ LEAVES = [leaf for spec in TABLE.specs if spec.blocking is None for leaf in (spe
 def calls_of(spec: CommandSpec) -> list[list[bytes]]:
     """Return calls of a row: some of its pool, or as few words as it takes, all of them numbers."""
     words = spec.name.upper().encode().split(b"|")
-    if spec.name in ARGUMENTS:
-        return Random(spec.name).sample(pool_of(spec.name), CALLS)
+    if spec.name in EVERY_COMMAND:
+        return Random(spec.name).sample(whole_pool_of(spec.name), CALLS)
     filled = [*words, *[b"1"] * (spec.arity_min - len(words))]
     return [filled] if spec.arity_max == spec.arity_min else [filled, [*filled, b"1"]]
 

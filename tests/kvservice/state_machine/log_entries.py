@@ -22,7 +22,7 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.versions import VersionTable
-from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
+from tests.kvservice.commands.strategies import EVERY_COMMAND, EVERY_STORE, stores, whole_pool_of
 
 LOGGED = {
     spec.name: spec
@@ -30,7 +30,7 @@ LOGGED = {
     if spec.is_data and spec.is_write and not spec.is_script
 }
 """Every command that can be in the log. Of a script the log has the writes."""
-OF_CLIENTS = sorted({name.partition("|")[0] for name in LOGGED} & set(ARGUMENTS))
+OF_CLIENTS = sorted({name.partition("|")[0] for name in LOGGED} & set(EVERY_COMMAND))
 
 TRIES = 30
 LIVES = (b"n1/1/", b"n2/1/")
@@ -88,7 +88,7 @@ class Entries:
 
     def _that_succeeds(self, name):
         """Return a call of a client's command that does not fail on the present state, if its pool has one."""
-        for call in self.chance.sample(pool_of(name), TRIES):
+        for call in self.chance.sample(whole_pool_of(name), TRIES):
             with suppress(RequestError):
                 spec = TABLE.spec_for(call)
                 if spec.name in LOGGED and self.succeeds(spec, call):
@@ -107,8 +107,12 @@ class Entries:
         """Yield commands that fill the keys with one type after another, each with calls of a client's write."""
         first = name.partition("|")[0]
         known = [words(line) for line in NEED_A_VALUE] + [self.makers[name]() for _ in range(3) if name in self.makers]
-        calls = [call for call in [*known, *(pool_of(first) if first in ARGUMENTS else ())] if _is_named(call, name)]
-        for kind in STORES:
+        calls = [
+            call
+            for call in [*known, *(whole_pool_of(first) if first in EVERY_COMMAND else ())]
+            if _is_named(call, name)
+        ]
+        for kind in EVERY_STORE:
             filling = [call for call in self.chance.sample(stores(kind), 12) if TABLE.may_write(call)]
             yield [[b"FLUSHALL"], *filling, *map(words, VALUES), self._library()], calls
 
@@ -123,9 +127,9 @@ class Entries:
             elif roll < 0.6:
                 call = words(self.pick(NEED_A_VALUE))
             elif roll < 0.7:
-                call = self.pick(stores(self.pick([*STORES])))
+                call = self.pick(stores(self.pick([*EVERY_STORE])))
             else:
-                call = self.pick(pool_of(self.pick(OF_CLIENTS)))
+                call = self.pick(whole_pool_of(self.pick(OF_CLIENTS)))
             try:
                 if TABLE.spec_for(call).name in LOGGED:
                     return call

@@ -11,7 +11,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
+from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
 from tests.kvservice.fake_node import START_MS, Bench
 
 CALLS = 40
@@ -23,7 +23,7 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
     machine = Bench().machine
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     chance = Random(name)
-    commands = chance.sample(stores(), STORES) + chance.sample(pool_of(name), CALLS)
+    commands = chance.sample(stores(), STORES) + chance.sample(whole_pool_of(name), CALLS)
     replies = []
     for index, command in enumerate(commands, 1):
         try:
@@ -36,6 +36,6 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
     return encode_resp3(replies), machine.digests.value
 
 
-@pytest.mark.parametrize("name", sorted(ARGUMENTS))
+@pytest.mark.parametrize("name", EVERY_COMMAND)
 def test_a_command_does_the_same_from_the_log(name: str) -> None:
     assert outcome(name, tuple) == outcome(name, list)

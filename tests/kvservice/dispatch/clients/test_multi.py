@@ -11,13 +11,12 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, PONG, Reply, Verbatim
 from kvservice.state_machine.machine import Machine
 from replication.errors import OutcomeUnknown
-from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
-from tests.harness.scripts import SESSIONS, possible, replies_to, steps_of
+from tests.harness.scripts import SESSIONS, possible, replies_to, scripts_in, server_of, steps_of
 from tests.kvservice.fake_node import Bench, Peer, texts
 
 QUEUED = "QUEUED"
-FILES = sorted(SESSIONS.glob("*.txt"))
 ABORTED = "EXECABORT Transaction discarded because of previous errors."
 
 
@@ -52,19 +51,17 @@ class Talk:
         return encode_reply(reply)
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", scripts_in(SESSIONS))
 def test_a_session_follows_the_script(path: Path) -> None:
     steps = possible(steps_of(path.read_text()), TABLE)
     for step, reply in zip(steps, replies_to(steps, Talk()), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", scripts_in(SESSIONS, for_their_servers=True))
 def test_a_session_of_a_real_redis_server_follows_the_script(path: Path) -> None:
-    if REDIS_SERVER is None:
-        pytest.skip("redis-server is not installed, so there is nothing to compare with")
     steps = steps_of(path.read_text())
-    with Oracle() as oracle:
+    with Oracle(server=server_of(path)) as oracle:
         for step, reply in zip(steps, replies_to(steps, oracle), strict=True):
             assert reply == step.expected or step.since > oracle.version, f"{path.name}:{step.line_number}"
 

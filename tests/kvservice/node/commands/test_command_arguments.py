@@ -12,6 +12,7 @@ from kvservice.node.commands.introspection import documented
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import SetReply, Status
 from kvservice.protocol.syntax import Argument
+from tests.harness.command_tables import descriptions_of, fields_of
 from tests.harness.oracle import Oracle
 
 ROWS = {
@@ -22,13 +23,10 @@ ROWS = {
 }
 DESCRIBED = {name for name, spec in ROWS.items() if spec.arguments or not spec.summary.startswith(REFUSED)}
 """What is refused takes no arguments that a client could complete."""
-UNKNOWN_TO_7_0 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
 DIFFERENCES = {
     "client|kill": "MAXAGE came later",
     "command|getkeys": "was described later",
     "command|getkeysandflags": "was described later",
-    "zrank": "WITHSCORE came later",
-    "zrevrank": "WITHSCORE came later",
 }
 OTHER_ARITY = {
     "quit": "takes anything and looks at nothing",
@@ -55,19 +53,25 @@ def flat(value: Any, name: str = "arguments") -> Any:
     """Return a RESP2 reply, in which maps are lists, in the same form."""
     if name == "arguments":
         return [
-            {key: flat(part, key) for key, part in zip(argument[::2], argument[1::2], strict=True)}
+            {
+                key: flat(part, key)
+                for key, part in zip(argument[::2], argument[1::2], strict=True)
+                if key != "display_text"
+            }
             for argument in value
         ]
     return sorted(value) if name == "flags" else value
 
 
-@pytest.mark.parametrize("name", sorted(DESCRIBED - UNKNOWN_TO_7_0 - DIFFERENCES.keys()))
+@pytest.mark.parametrize("name", sorted(DESCRIBED - DIFFERENCES.keys()))
 def test_the_arguments_of_a_command_are_those_of_the_real_command_docs(oracle: Oracle, name: str) -> None:
-    reader = hiredis.Reader(encoding="utf-8")
-    reader.feed(oracle.send([[b"COMMAND", b"DOCS", name.encode()]])[0])
-    [_, fields] = reader.gets()
-    theirs = dict(zip(fields[::2], fields[1::2], strict=True))
-    assert plain(documented(ROWS[name].arguments)) == flat(theirs.get("arguments", []))
+    ours, theirs = plain(documented(ROWS[name].arguments)), []
+    for description in descriptions_of(name, oracle):
+        reader = hiredis.Reader(encoding="utf-8")
+        reader.feed(fields_of(description.docs).get(b"arguments", b"*0\r\n"))
+        theirs.append(flat(reader.gets()))
+    # A command with newer options has the syntax of the server that brought them.
+    assert ours == (ours if ours in theirs else theirs[-1])
 
 
 def words_of(arguments: tuple[Argument, ...]) -> tuple[int, float]:

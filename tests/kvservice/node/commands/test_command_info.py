@@ -8,7 +8,8 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import CommandSpec, Plane
-from tests.harness.oracle import Oracle
+from tests.harness.command_tables import descriptions_of, fields_of, recordings
+from tests.harness.oracle import RECORDED, REDIS_7_0, REDIS_7_2, Oracle
 from tests.harness.resp2 import bulk_of, parts_of
 
 ROWS = {spec.name: spec for spec in TABLE.specs if spec.plane is Plane.DATA}
@@ -58,19 +59,30 @@ def facts_from(reply: bytes) -> Facts:
 
 @pytest.mark.parametrize("name", sorted(ROWS))
 def test_a_spec_agrees_with_the_real_command_info(oracle: Oracle, name: str) -> None:
-    (element,) = parts_of(oracle.send([[b"COMMAND", b"INFO", name.encode()]])[0])
-    assert facts_of(ROWS[name]) == facts_from(element)
+    assert facts_of(ROWS[name]) == facts_from(descriptions_of(name, oracle)[0].info)
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
 def test_a_spec_has_its_documentation(oracle: Oracle, name: str) -> None:
     spec = ROWS[name]
-    fields = parts_of(parts_of(oracle.send([[b"COMMAND", b"DOCS", name.encode()]])[0])[1])
-    theirs = {bulk_of(key): value for key, value in zip(fields[::2], fields[1::2], strict=True)}
+    description = descriptions_of(name, oracle)[0]
+    theirs = fields_of(description.docs)
     assert spec.group.encode() == bulk_of(theirs[b"group"])
     if not name.endswith("|help"):  # ours come with the first container, Redis's were added one by one
         assert spec.since.encode() == bulk_of(theirs[b"since"])
     assert spec.summary.endswith(".")
     assert len(spec.summary) > 10
-    assert spec.summary.rstrip(".").encode() != bulk_of(theirs[b"summary"]), "the summary is in our own words"
+    if description.server == REDIS_7_0:
+        assert spec.summary.rstrip(".").encode() != bulk_of(theirs[b"summary"]), "the summary is in our own words"
     assert spec.complexity.startswith("O(") or spec.subcommands
+
+
+def test_a_command_that_redis_7_2_lacks_needs_a_feature_level_after_2(oracle: Oracle) -> None:
+    newer = [name for name in ROWS if descriptions_of(name, oracle)[0].server not in (REDIS_7_0, REDIS_7_2)]
+    assert [name for name in newer if ROWS[name].level <= 2] == []
+
+
+@pytest.mark.tools
+def test_the_newer_servers_describe_their_commands_as_recorded() -> None:
+    for server, contents in recordings().items():
+        assert contents.splitlines() == (RECORDED / server.name / "commands.txt").read_bytes().splitlines()

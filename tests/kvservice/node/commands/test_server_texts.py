@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.commands.base import declare
 from kvservice.node.acl.key_specs import VARIABLE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import Pending
 from kvservice.protocol.table import CommandSpec
-from tests.harness.oracle import Oracle
+from tests.harness.command_tables import descriptions_of
+from tests.harness.oracle import REDIS_7_0, Oracle
 from tests.harness.resp2 import bulk_of, encode_reply, parts_of
 from tests.harness.server_plane import Caller
 
@@ -188,8 +190,6 @@ DEBUG
 DEBUG SLEEP 0
 """.strip().splitlines()
 
-LATER_THAN_7_0 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
-"""Commands that redis-server 7.0 does not know."""
 REFUSED = {"migrate", "restore-asking"}
 """What is refused has no flags that tell of data."""
 READ_HERE = {"pfcount"}
@@ -228,14 +228,16 @@ def every_spec() -> list[CommandSpec]:
 
 @pytest.mark.parametrize("spec", every_spec(), ids=lambda spec: spec.name)
 def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, oracle: Oracle, caller: Caller) -> None:
-    theirs = oracle.send([[b"COMMAND", b"INFO", spec.name.encode()]])[0]
-    if theirs in (b"*1\r\n*-1\r\n", b"*1\r\n$-1\r\n"):
-        assert spec.name in LATER_THAN_7_0 or spec.group == "sentinel"
+    described = descriptions_of(spec.name, oracle)
+    if spec.summary.startswith(declare.REFUSED) and not (described and described[0].server == REDIS_7_0):
+        return
+    if not described:
+        assert spec.group == "sentinel"
         return
     reply = caller.run([b"COMMAND", b"INFO", spec.name.encode()])
     assert not isinstance(reply, Pending)
     ours = parts_of(parts_of(encode_reply(reply))[0])
-    real = parts_of(parts_of(theirs)[0])
+    real = parts_of(described[0].info)
     if spec.name in OTHER_ARITY_IN_7_0:
         ours[1] = real[1]
     assert ours[:2] == real[:2]
@@ -263,5 +265,6 @@ def without_notes(specifications: bytes) -> list[list[bytes]]:
     return kept
 
 
-def test_only_set_and_bitfield_decide_by_their_options_what_they_do_to_a_key() -> None:
-    assert {spec.name for spec in every_spec() if VARIABLE in " ".join(spec.key_access)} == {"set", "bitfield"}
+def test_a_command_whose_access_to_a_key_varies_derives_it_from_its_options() -> None:
+    varying = {spec.name for spec in every_spec() if VARIABLE in " ".join(spec.key_access)}
+    assert varying == {spec.name for spec in every_spec() if spec.key_access_of} >= {"set", "bitfield"}

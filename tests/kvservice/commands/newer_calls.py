@@ -1,0 +1,37 @@
+"""Calls of the commands and options that Redis 7.0 lacks, gathered from the modules ``newer/*_calls.py``.
+
+Each of these modules defines:
+
+    REDIS     makers of arguments by command, for Redis 8.8; of an older command, only calls with its new options
+    VALKEY    the same for what only Valkey 9.1 has; optional
+    STORE     a maker of whole calls that give those something to work on
+
+The real servers run on a clock that starts at ``START_MS`` and moves only when a test says so. Times may therefore be
+short, and ids of streams may be left to the server.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from pathlib import Path
+
+from tests.kvservice.commands.makers import Maker, either
+
+FAMILIES = {
+    path.stem.removesuffix("_calls"): import_module(f"tests.kvservice.commands.newer.{path.stem}")
+    for path in sorted((Path(__file__).parent / "newer").glob("*_calls.py"))
+}
+
+
+def gathered(*tables: str) -> dict[str, Maker]:
+    """Return one maker for each command in these tables of all families."""
+    makers: dict[str, list[Maker]] = {}
+    for family in FAMILIES.values():
+        for table in tables:
+            for name, maker in getattr(family, table, {}).items():
+                makers.setdefault(name, []).append(maker)
+    return {name: either(*makers[name]) for name in sorted(makers)}
+
+
+NEWER = gathered("REDIS", "VALKEY")
+NEWER_STORES: dict[str, Maker] = {f"newer {name}": family.STORE for name, family in FAMILIES.items()}
