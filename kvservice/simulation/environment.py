@@ -18,6 +18,7 @@ from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.mixers import MAXMEMORY
 from kvservice.simulation.network import Network, Weather
 from kvservice.simulation.rules import Rules
+from kvservice.simulation.timeline import Timeline
 from kvservice.simulation.workloads import WORKLOADS, types_by_seed
 from replication.core.membership import Configuration
 from replication.core.raft import Settings
@@ -57,6 +58,7 @@ class Environment(ABC, Generic[H]):
         self.random = random = Random(seed)
         self.clock = VirtualClock()
         self.rules = Rules()
+        self.timeline = Timeline(self.clock)
         types = types_by_seed(seed) if conditions == ANY else conditions.types
         self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
         self.counts: Counter[str] = Counter()

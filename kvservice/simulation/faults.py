@@ -216,6 +216,7 @@ def step_clock(world: Cluster) -> bool:
     host = world.random.choice(world.members())
     span_ms = world.random.choice((500, 20_000, 3_600_000))
     host.offset_ms += world.random.randrange(-span_ms, span_ms)
+    world.timeline.clock_stepped(host.offset_ms)
     return True
 
 

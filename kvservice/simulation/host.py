@@ -14,19 +14,18 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.disk import PowerCut, SimulatedDisk
 from kvservice.simulation.environment import Environment
 from kvservice.simulation.rules import DurableLog, RuleBroken
+from kvservice.simulation.timeline import EPOCH_MS
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.history import Change, Position
 from persistence.errors import Damaged, StorageError
 from replication.core.settings import Settings
 from replication.feature_level import NEWEST_LEVEL
-
-EPOCH_MS: Final = 1_700_000_000_000
 
 
 class Killed(BaseException):

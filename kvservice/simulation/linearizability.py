@@ -27,10 +27,10 @@ Reference: Wing and Gong 1993; Lowe 2017 (just-in-time linearization); Horn and 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from kvservice.simulation.collection_models import MOVES, Value
+from kvservice.simulation.collection_models import MOVES, Step, Value
 from kvservice.simulation.history import Args, Operation
 from kvservice.simulation.models import READS, STEPS, keys_of
 
@@ -78,10 +78,13 @@ class _Pending(NamedTuple):
     commands: tuple[Placed, ...]
     bit: int
     is_read: bool
+    steps: Mapping[bytes, Step]
 
 
-def check(operations: Iterable[Operation], configurations_max: int = CONFIGURATIONS_MAX) -> Verdict:
-    """Check a history. Raises KeyError for a command that has no model."""
+def check(
+    operations: Iterable[Operation], configurations_max: int = CONFIGURATIONS_MAX, steps: Mapping[bytes, Step] = STEPS
+) -> Verdict:
+    """Check a history against the models in ``steps``. Raises KeyError for a command that has no model."""
     groups = _groups(operations)
     violations: list[Violation] = []
     undecided: list[bytes] = []
@@ -89,7 +92,7 @@ def check(operations: Iterable[Operation], configurations_max: int = CONFIGURATI
     for keys, members in groups:
         count += len(members)
         try:
-            violation = _judge(keys, members, configurations_max)
+            violation = _judge(keys, members, configurations_max, steps)
         except _TooMany:
             undecided.append(keys[0])
             continue
@@ -134,7 +137,9 @@ def _events(members: list[Operation]) -> list[tuple[int, int, int]]:
     return events
 
 
-def _judge(keys: tuple[bytes, ...], members: list[Operation], configurations_max: int) -> Violation | None:
+def _judge(
+    keys: tuple[bytes, ...], members: list[Operation], configurations_max: int, steps: Mapping[bytes, Step]
+) -> Violation | None:
     places = {key: place for place, key in enumerate(keys)}
     configurations: list[Configuration] = [((None,) * len(keys), 0)]
     pending: dict[int, _Pending] = {}
@@ -153,7 +158,7 @@ def _judge(keys: tuple[bytes, ...], members: list[Operation], configurations_max
                 unknown_bits |= bit
             commands = tuple((tuple(places[key] for key in keys_of(args)), args) for args in operation.commands)
             is_read = all(args[0] in READS for args in operation.commands)
-            pending[position] = _Pending(operation, commands, bit, is_read)
+            pending[position] = _Pending(operation, commands, bit, is_read, steps)
             continue
         returning = pending[position]
         survivors = _survivors(configurations, returning, pending, configurations_max)
@@ -228,13 +233,13 @@ def _happen(values: Values, pending: _Pending) -> Values | None:
     answers = pending.operation.answers
     if len(values) == 1 and len(pending.commands) == 1:
         _, args = pending.commands[0]
-        value, answer = STEPS[args[0]](values[0], args)
+        value, answer = pending.steps[args[0]](values[0], args)
         return (value,) if answers is None or answers[0] == answer else None
     changed = list(values)
     for number, (places, args) in enumerate(pending.commands):
         place = places[0]
         if len(places) == 1:
-            changed[place], answer = STEPS[args[0]](changed[place], args)
+            changed[place], answer = pending.steps[args[0]](changed[place], args)
         else:
             changed[place], changed[places[1]], answer = MOVES[args[0]](changed[place], changed[places[1]], args)
         if answers is not None and answers[number] != answer:

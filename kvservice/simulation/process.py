@@ -424,6 +424,7 @@ class Process:
 
     def applies(self, entry: Entry) -> None:
         """Track an entry that is being applied and, on the leader, check that it was correctly committed."""
+        self.world.timeline.applies(entry)
         if entry.kind == EntryKind.CONFIGURATION:
             self.world.configuration_applied(self.host.name, entry.index, membership.decode(entry.payload))
         raft = self.node.raft
