@@ -104,7 +104,7 @@ class Replica:
         )
         self.forwarder.origin = ids.incarnation
         self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
-        status.on_leader_change.add(SentCalls(runner, self.forwarder).look_at_level)
+        status.on_leader_change.append(SentCalls(runner, self.forwarder).look_at_level)
         self.speculator = Speculator(
             machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
         )

@@ -36,8 +36,11 @@ class ReplicaStatus:
         """The error that data commands get now, as while the node loads or shuts down; None while it serves."""
         self.maxmemory = 0
         """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
-        self.on_leader_change: set[Callable[[], None]] = set()
-        """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose."""
+        self.on_leader_change: list[Callable[[], None]] = []
+        """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose.
+
+        A set would call them in the order of their memory addresses, and a seed would not replay a simulated run.
+        """
         self.on_removed: list[Callable[[bool], None]] = []
         """Called with False when this node learns that it was removed, and with True once a second from then on."""
 

@@ -264,7 +264,7 @@ class FastPath:
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
         self._rules = ("", False, 0)
-        backend.replica.status.on_leader_change.add(self._leader_changed)
+        backend.replica.status.on_leader_change.append(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
 

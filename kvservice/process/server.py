@@ -243,7 +243,7 @@ class Server:
         self.connections.pubsub.reserved = dict.fromkeys(
             REDIRECTING_CHANNELS, self.config.sentinel_master_name.encode()
         )
-        self.replica.status.on_leader_change.add(switches.check)
+        self.replica.status.on_leader_change.append(switches.check)
         self.housekeeping.each_tick += [
             snapshots.start_if_due,
             limit.tick,

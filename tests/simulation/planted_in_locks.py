@@ -6,7 +6,7 @@ Leaves to the caller: running a simulation in it (tests/simulation/test_planted_
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
@@ -67,8 +67,7 @@ def ends_no_lease_after_a_failover() -> Iterator[None]:
 
     def begin_once(ends: LeaseExpiry, machine, status, *others) -> None:  # type: ignore[no-untyped-def]
         begin(ends, machine, status, *others)
-        listeners: set[Callable[[], None]] = status.on_leader_change
-        listeners.discard(ends._arm)
+        status.on_leader_change.remove(ends._arm)
 
     with patch.object(LeaseExpiry, "__init__", begin_once):
         yield

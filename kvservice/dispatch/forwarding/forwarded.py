@@ -205,7 +205,7 @@ class ForwardedStream:
         """Identifies the other node's process in origin headers; empty if it wants none."""
         self._term = 0
         """The term of the requests. No call enters an entry of another term."""
-        replica.status.on_leader_change.add(self._leader_changed)
+        replica.status.on_leader_change.append(self._leader_changed)
         self._wake = wake
         """Called when ``next_response`` has something."""
         self._flush = flush or wake
@@ -318,8 +318,9 @@ class ForwardedStream:
 
     def ended(self) -> None:
         """Handle the end of the stream, and drop all unsent replies."""
+        if not self._has_ended:
+            self.replica.status.on_leader_change.remove(self._leader_changed)
         self._has_ended = True
-        self.replica.status.on_leader_change.discard(self._leader_changed)
         self.is_refusing = True
         for session in self._sessions.values():
             session.close()

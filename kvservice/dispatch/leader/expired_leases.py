@@ -36,7 +36,7 @@ class LeaseExpiry:
         self._armed_ms = NEVER_MS
         """When the next check is due."""
         self._is_in_flight = False
-        self._status.on_leader_change.add(self._arm)
+        self._status.on_leader_change.append(self._arm)
 
     def _arm(self, pause_ms: int = CHECK_MS) -> None:
         """Set the timer for the earliest expiry time, unless an earlier timer is set."""
