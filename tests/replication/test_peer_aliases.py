@@ -121,9 +121,12 @@ async def test_a_stream_to_an_address_that_is_gone_ends_when_the_peer_returns(tm
         n1.knows(old, at={"n2": f"{NAME}:{port}"})
         old.identity.peer_address = f"{NAME}:{port}"
         await n1.has_opened(old)
+        await old.has_opened(n1)
         network.stall()
         names[ALIAS] = HERE
         async with PeerNode("n2", tmp_path / "new", host=HERE, port=port, incarnation=2) as new:
+            # With another name than before, it would be refused until the stream of the old process has ended.
+            new.identity.peer_address = old.identity.peer_address
             new.knows(n1)
             await until(lambda: new.servicer.has_stream_from("n1"))
         assert (PeerEvent.LOST, "n2", "it has started again") in n1.listener.events
