@@ -74,6 +74,7 @@ class ProxiedCluster(ClusterProcesses):
         """The keys whose reply was lost or replaced."""
         self.addresses: list[str] = []
         """The address in front of all nodes, then those of the leader and of the followers."""
+        self.node_of_last_increment: ClusterNode | None = None
         self._connections: set[Connection] = set()
         self._silent: list[socket.socket] = []
         self._selector = selectors.DefaultSelector()
@@ -178,6 +179,8 @@ class ProxiedCluster(ClusterProcesses):
             self.marked_keys.add(key)
             connection.loses_replies |= match[2] == b"lost"
             connection.replaces_reply |= match[2] == b"unknown"
+        if b"\r\nINCR\r\n" in request:
+            self.node_of_last_increment = connection.node
         connection.server.sendall(request)
 
     def _send_reply(self, connection: Connection, reply: bytes) -> None:

@@ -279,6 +279,7 @@ def test_the_standalone_client_of_glide_cannot_fail_over_between_addresses(tmp_p
         standard, static = clients
         assert "Primary conflict" in standard.result(standard.send("plain"))
         static.write()
-        cluster.kill(cluster.first_leader)
+        # It writes to the node that it connected to first, which need not be the first address.
+        cluster.kill(cluster.node_of_last_increment)
         cluster.leader()
         assert not any(static.result(static.send("plain")).isdigit() for _ in range(2))
