@@ -12,6 +12,7 @@ stored in the entry. A batch without payload changes nothing, so it is always sa
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
@@ -210,6 +211,7 @@ class Batch:
         "payload",
         "payload_bytes",
         "places",
+        "reports",
         "sharing",
         "stamp_ms",
     )
@@ -239,6 +241,8 @@ class Batch:
         """The replies of each call in a batch of scripts, which has run before it is proposed (dispatch/scripts)."""
         self.draft: DraftEntry | None = None
         """What those calls wrote; None if nothing."""
+        self.reports: Sequence[Callable[[], None]] = ()
+        """Hand tracking clients the keys that their scripts have read, once the writes are applied."""
         self.stamp_ms = 0
         """The time at which they ran, which must become the entry's timestamp; 0 means the time of proposing.
 

@@ -300,6 +300,7 @@ class Connections:
         """Return whether a command might have to wait, here or on the leader, and so must be the first of its call."""
         return (
             self._must_wait(session, spec)
+            or (spec.is_script and _changes_tracking(session))
             or growth.added_bytes >= LARGE_BYTES
             or growth.copies > 0
             or (spec.is_write and self.replica.speculator.may_take(spec, args))
@@ -307,7 +308,11 @@ class Connections:
 
     def _must_wait(self, session: Session, spec: CommandSpec) -> bool:
         """Return whether a script waits for its session's other commands, or any command for the end of a pause."""
-        if spec.is_script and session.pending and not self._router.has_only_scripts(session):
+        if (
+            spec.is_script
+            and session.pending
+            and (not self._router.has_only_scripts(session) or _changes_tracking(session))
+        ):
             return True
         if spec is ANSWERED and session.kind == "remote" and self._router.has_only_scripts(session):
             # After a change of leader, the router would deliver this refusal before the replies to those scripts.
@@ -339,3 +344,8 @@ class Connections:
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:
             self.submit(session, backlog.popleft(), None)
+
+
+def _changes_tracking(session: Session) -> bool:
+    """Return whether a session's next script is tracked and its last one was not, or the other way round."""
+    return session.tracking is not None and session.tracking.tracks_next != (session.on_script_reads is not None)

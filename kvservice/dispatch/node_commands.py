@@ -51,7 +51,8 @@ class NodeCommands:
         self._watches = watches
         self._pubsub = pubsub
         self._monitors = monitors
-        self.scripts = ScriptHost(replica, monitors, tracking, partial(NodeCall, self, replica.this_node))
+        self._tracking = tracking
+        self.scripts = ScriptHost(replica, monitors, partial(NodeCall, self, replica.this_node))
         # The members of ServicePort that another object implements as they are.
         self.ask = replica.client.ask
         self.pause, self.unpause = replica.pauses.pause, replica.pauses.unpause
@@ -124,6 +125,7 @@ class NodeCommands:
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run a queued transaction that contains node commands."""
+        self._tracking.expect_scripts(call.session)
         return MixedTransaction(call, self._watches, self._replica.client, self._run).begin()
 
     def end_feeds(self, session: Session) -> None:

@@ -226,6 +226,8 @@ class Runner:
             self.running = calls[0] if len(calls) == 1 else None
             batch.draft.apply(machine)
             batch.draft = None
+            for report in batch.reports:
+                report()
         for position, call in enumerate(calls):
             # A CommandBatch runs here, in its place among the calls, and writes its replies itself.
             if type(call) is not Call:

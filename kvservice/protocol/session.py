@@ -9,13 +9,14 @@ Invariant: while ``held`` is true, incoming commands are appended to ``backlog``
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from math import inf
 from typing import Final, Protocol
 
 from kvservice.errors import RedanError
 from kvservice.protocol.reply import Pending, Reply
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.protocol.tracking_mode import TrackingMode
+from kvservice.protocol.tracking_mode import ScriptReads, TrackingMode
 from kvservice.protocol.transaction import Transaction
 
 SESSION_BYTES: Final = 5_300
@@ -55,6 +56,8 @@ class Session:
     """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
     skips_slow_log = False
     """Whether the commands are left out of the slow log, as the bounded scans of the HTTP API are."""
+    on_script_reads: Callable[[ScriptReads], None] | None = None
+    """Takes the keys that the pending scripts have read, before their replies are delivered; None if not tracked."""
 
     def __init__(self, session_id: int, address: str, local_address: str, created_s: float) -> None:
         self.id = session_id

@@ -1,4 +1,4 @@
-"""The options of client-side caching (CLIENT TRACKING)."""
+"""The options of client-side caching (CLIENT TRACKING), and what it needs to know of scripts."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from __future__ import annotations
 class TrackingMode:
     """The tracking options of one client."""
 
-    __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect", "tracks_scripts")
+    __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect")
 
     def __init__(self) -> None:
         self.is_broadcast = False
@@ -16,11 +16,32 @@ class TrackingMode:
         """``optin`` tracks only reads after CLIENT CACHING YES; ``optout`` all but those after CLIENT CACHING NO."""
         self.is_marked = False
         """Whether CACHING was sent for the next command."""
-        self.tracks_scripts = False
-        """Whether the keys that the client's pending scripts read are tracked."""
         self.no_loop = False
         """NOLOOP: no invalidations for the client's own writes."""
         self.redirect = 0
         """REDIRECT: the id of the connection that receives the invalidations, or 0."""
         self.is_broken = False
         """Whether that connection is gone."""
+
+    @property
+    def tracks_next(self) -> bool:
+        """Whether the keys that the next command reads are tracked."""
+        return not self.is_broadcast and not (self.asks and self.is_marked != (self.asks == "optin"))
+
+
+class ScriptReads:
+    """The keys that a client's scripts have read in one batch. A key that was read twice may be in several sets."""
+
+    __slots__ = ("changed", "current", "index", "is_complete", "overwritten")
+
+    def __init__(self, index: int, *, is_complete: bool = True) -> None:
+        self.index = index
+        """The last entry that was applied when the batch began."""
+        self.current: dict[bytes, None] = {}
+        """The keys that have not changed since they were last read."""
+        self.changed: dict[bytes, None] = {}
+        """The keys that have changed since they were read, and not certainly by the client itself."""
+        self.overwritten: dict[bytes, None] = {}
+        """The keys that the client itself has changed since it read them."""
+        self.is_complete = is_complete
+        """If False, the scripts may have read any other key too."""

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple
 
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.listeners import KeyWatches, Watchers
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.long_reply import LongReply
@@ -147,6 +148,7 @@ class Draft:
         context.delegate = partial(machine.delegate, context)
         self._stamp_ms = self._digest = 0
         self._follows_watches = False
+        self._watcher: KeyWatches[Database] | None = None
         self.misses: list[tuple[int, bytes]] = []
         """Database and key of what reads did not find, while ``keymiss`` events are on."""
         self._missed: list[bytes] = []
@@ -203,10 +205,21 @@ class Draft:
 
     def _enter(self) -> None:
         self.journal.enter()
+        if self._follows_watches or self._watcher is not None:
+            self._attach_watchers()
+
+    def report_to(self, watcher: KeyWatches[Database]) -> None:
+        """Report this draft's further changes of keys to a watcher. Inside ``open``."""
+        self._watcher = watcher
+        self._attach_watchers()
+
+    def _attach_watchers(self) -> None:
+        watchers = [] if self._watcher is None else [self._watcher]
         if self._follows_watches:
             was_writing, self._tables.is_writing = self._tables.is_writing, True
-            self.journal.report_to(self._tables.of(WatchTable))
+            watchers.append(self._tables.of(WatchTable))
             self._tables.is_writing = was_writing
+        self.journal.report_to(watchers[0] if len(watchers) == 1 else Watchers(*watchers))
 
     def finish(self) -> DraftEntry:
         """End the draft, outside ``open``. A caller that gives it up ignores the result."""
@@ -220,6 +233,7 @@ class Draft:
         journal = self.journal if self._is_exact and not machine.overflow.is_reached else None
         based_on = self._digest, self._stamp_ms
         entry = DraftEntry(encode_commands(writes), journal, encode_commands(keyless), self._answers, based_on)
+        self._watcher = None
         self._reset()
         return entry
 

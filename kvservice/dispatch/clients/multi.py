@@ -282,6 +282,7 @@ class MixedTransaction:
             caller = self._internal.new_session(session.db)
             # The commands that a script calls are checked as it runs, against the ACL rules of the client.
             caller.user, caller.forbids = session.user, session.forbids
+            caller.on_script_reads = session.on_script_reads
             caller.update_flags()
             self._internal.ask(session.db, [composed(watch, specs, commands)], self._data_replied, caller)
         else:

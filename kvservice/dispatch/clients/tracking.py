@@ -4,6 +4,8 @@ The tracking table is local to this node. It holds the keys that the node's clie
 change as it applies the log. A key is invalidated once, until the client reads it again. But if it changes while the
 client has replies outstanding, it stays in the table, because those replies may be older or newer than the change.
 
+The keys of a script are known only when it has run on the leader, and are added then (dispatch/scripts/reads).
+
 Clients in broadcast mode get invalidations for all keys with a prefix, and their reads are not recorded.
 
 Guarantees: an invalidation is sent after the reply to the write that caused it, and after all replies that the client
@@ -17,12 +19,11 @@ Reference: Redis ``tracking.c``.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from kvservice.dispatch.runner import Runner
-from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
@@ -32,7 +33,7 @@ from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.protocol.tracking_mode import TrackingMode
+from kvservice.protocol.tracking_mode import ScriptReads, TrackingMode
 from kvservice.state_machine.tables.subscriptions import CHANNEL
 
 KEYS_MAX: Final = 1_000_000
@@ -87,6 +88,7 @@ class Tracking:
         if mode is None:
             # Its entries in ``_readers`` are dropped lazily, when their keys change.
             self.sessions.pop(session, None)
+            session.on_script_reads = None
             self._owed.pop(session, None)
             self._owed_bytes.pop(session, None)
         else:
@@ -111,18 +113,17 @@ class Tracking:
         mode = session.tracking
         if mode is None or spec.name.startswith("client"):
             return
-        is_marked = mode.is_marked
-        # CLIENT CACHING before MULTI applies to the whole transaction.
-        mode.is_marked = is_marked and session.transaction is not None
-        is_tracked = not mode.is_broadcast and not (mode.asks and is_marked != (mode.asks == "optin"))
         if spec.is_script:
-            mode.tracks_scripts = is_tracked or (mode.tracks_scripts and session.pending > 0)
+            self.expect_scripts(session)
+        is_tracked = mode.tracks_next
+        # CLIENT CACHING before MULTI applies to the whole transaction.
+        mode.is_marked = mode.is_marked and session.transaction is not None
         if not is_tracked:
             return
         table = self._machine.table
         inside = [(spec, args)] if spec.inside is None else [(table.spec_for(each), each) for each in spec.inside(args)]
         for its_spec, command in inside:
-            if its_spec.needs_leader and (its_spec.is_script or not its_spec.is_write):
+            if its_spec.needs_leader and not its_spec.is_script and not its_spec.is_write:
                 for key in its_spec.keys_of(command):
                     self._add_reader(bytes(key), session)
         if len(self._readers) > KEYS_MAX + self._overdraft:
@@ -145,18 +146,25 @@ class Tracking:
             self._invalidate_readers(key)
         self._overdraft = len(self._readers) + room - KEYS_MAX
 
-    def remember_of_script(self, session: Session, spec: CommandSpec, args: Args) -> None:
-        """Record the keys that a client's script reads, declared or not. Only the leader learns of them."""
+    def expect_scripts(self, session: Session) -> None:
+        """Decide whether the keys that a session's next scripts read are tracked. It applies to pending ones too."""
         mode = session.tracking
-        if mode is None or not mode.tracks_scripts or spec.is_write or not spec.needs_leader:
+        is_tracked = mode is not None and mode.tracks_next
+        session.on_script_reads = partial(self._scripts_have_read, session) if is_tracked else None
+
+    def _scripts_have_read(self, session: Session, reads: ScriptReads) -> None:
+        mode = session.tracking
+        if mode is None:
             return
-        with suppress(RequestError):
-            for key in spec.keys_of(args):
-                if len(self._readers) < 2 * KEYS_MAX:
-                    self._add_reader(bytes(key), session)
-                else:
-                    # A script may read any number of keys.
-                    self._invalidate(session, None)
+        if not reads.is_complete:
+            self._invalidate(session, None)
+            return
+        for key in reads.changed if mode.no_loop else reads.changed | reads.overwritten:
+            self._invalidate(session, key)
+        for key in reads.current:
+            self._add_reader(key, session)
+        if len(self._readers) > KEYS_MAX + self._overdraft:
+            self._evict()
 
     # -- what happens to keys -----------------------------------------------------------------------------------------
 
@@ -233,7 +241,8 @@ class Tracking:
         for session, keys in messages + self._broadcasts():
             if session.tracking is None:
                 continue
-            if session.pending:
+            # An EXEC with node commands is awaited instead of pending.
+            if session.pending or (session.transaction is not None and session.awaited is not None):
                 session.held = True
                 self._owe(session, keys)
             else:

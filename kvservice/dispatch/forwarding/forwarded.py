@@ -17,10 +17,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG
+from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
+from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Busy, OutcomeUnknownError, RequestError
 from kvservice.observability.logs import Event, Log
@@ -30,12 +32,15 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
 from kvservice.protocol.table import Args
+from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 """No reply is added to a response of this size."""
 REPLY_BYTES_MAX: Final = 1000 * 1024 * 1024
 """A reply that is longer does not fit into a message between nodes."""
+REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
+"""While more than this of the keys that scripts have read is unsent, further reports say only that keys are missing."""
 SHORT_BYTES_MAX: Final = 256
 """A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
 
@@ -141,6 +146,9 @@ class RemoteSession(CollectingSession[int]):
         self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)
         self.skips_slow_log = bool(call.flags & SKIPS_SLOW_LOG)
+        if call.flags & TRACKS_SCRIPTS:
+            self._stream.reports_reads = True
+            self.on_script_reads = partial(self._stream.report, self.remote_id)
         self._stream.replica.this_node.rights.represent(self, call.user)
         self.waiting.append((len(commands), call.call_id))
         self.backlog.newest = call.call_id
@@ -218,6 +226,11 @@ class ForwardedStream:
         """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values."""
         self._long_answers: dict[int, LongAnswer] = {}
         """The long answers among them, which count in the node's budget, by call id."""
+        self.reports_reads = False
+        """Whether a call has asked for the keys that its scripts read."""
+        self._reports: list[raft_pb2.ScriptReads] = []
+        """They go with the next replies."""
+        self._reports_bytes = 0
 
     @property
     def call_bytes_max(self) -> int:
@@ -283,6 +296,10 @@ class ForwardedStream:
             answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
         term = self.replica.status.node.term
         whole = raft_pb2.ForwardResponse(replies=answers, term=term, refused=self.is_refusing)
+        if self.reports_reads:
+            whole.reports_reads = True
+            whole.reads.extend(self._reports)
+            self._reports, self._reports_bytes = [], 0
         if response is not None:
             whole.MergeFrom(response)
         return whole
@@ -339,6 +356,13 @@ class ForwardedStream:
             answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
             self.replica.this_node.buffers.hold(answer, memory_of(replies))
         self._put(call_id, replies)
+
+    def report(self, remote_id: int, reads: ScriptReads) -> None:
+        """Send the keys that a session's scripts have read."""
+        if self._reports_bytes > REPORTS_BYTES_MAX:
+            reads = ScriptReads(reads.index, is_complete=False)
+        self._reports.append(message_of(remote_id, reads))
+        self._reports_bytes += self._reports[-1].ByteSize()
 
     def returned(self, call_id: int) -> None:
         """Report that a call was not applied."""

@@ -36,6 +36,7 @@ from typing import Final
 
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, PendingCall, arrival
+from kvservice.dispatch.forwarding.script_reads import ForwardedReads
 from kvservice.dispatch.forwarding.sent_batches import SentBatches
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import DeadlinePassed, LeadershipLost, NoLeader, Overloaded
@@ -81,6 +82,7 @@ class Forwarder:
         self.outcome_timeout_s = 2.0
         self.batches = SentBatches(machine, status, now, call_later, self._next_id)
         """The router's batches, which share the link with the calls."""
+        self._script_reads = ForwardedReads(machine)
         self.calls_sent = 0
         self._bytes_pending = self._calls_returned = self._calls_lost = 0
         self._answer_caller = answer
@@ -155,6 +157,8 @@ class Forwarder:
         self._bytes_pending += waiting.bytes
         session = call.session
         session.away += 1
+        if waiting.is_tracked:
+            self._script_reads.begin(session)
         if self._is_settled and self._link is not None and waiting.replies is None and session.pending == session.away:
             self._send(call_id, waiting, self._link)
             return
@@ -258,6 +262,8 @@ class Forwarder:
     def received(self, link: Link, response: raft_pb2.ForwardResponse) -> None:
         """Take the leader's answers."""
         has_returned = False
+        for report in response.reads:
+            self._script_reads.received(report)
         for answer in response.replies:
             waiting = self.waiting.get(answer.call_id)
             if waiting is None or waiting.link is not link:
@@ -283,6 +289,7 @@ class Forwarder:
                 waiting.call.session.count_coming(len(answer.replies))
                 waiting.parts = [None] * len(replies) if waiting.call.session.is_closed else replies
                 continue
+            waiting.lacks_report = waiting.is_tracked and not response.reports_reads
             if waiting.call.spec is None:
                 replies = waiting.call.with_refusals(replies)
             self._redial_s = REDIAL_SECONDS_MIN
@@ -485,3 +492,5 @@ class Forwarder:
         del self.waiting[call_id]
         self._bytes_pending -= waiting.bytes
         waiting.call.session.away -= 1
+        if waiting.is_tracked:
+            self._script_reads.end(waiting.call.session, lacks_report=waiting.lacks_report)

@@ -130,6 +130,8 @@ class SentCalls:
             call = waiting.call
             if isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):
                 waiting.replies = call.with_refusals(replies)
+                # Only the leader knows which keys the scripts have read.
+                waiting.is_in_doubt = waiting.lacks_report = waiting.is_tracked
             elif isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
                 waiting.replies = self._run(call)
                 done += length

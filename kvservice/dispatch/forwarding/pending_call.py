@@ -23,6 +23,8 @@ NO_TOUCH: Final = 1
 """Bit of ForwardCall.flags: the call does not count as a use of its keys (CLIENT NO-TOUCH)."""
 SKIPS_SLOW_LOG: Final = 2
 """Bit of ForwardCall.flags: the call is left out of the slow log. An older leader ignores it."""
+TRACKS_SCRIPTS: Final = 4
+"""Bit of ForwardCall.flags: the leader is to report the keys that the scripts read. An older leader ignores it."""
 
 
 class Link(Protocol):
@@ -55,7 +57,10 @@ Dial = Callable[[str], Link]
 class PendingCall:
     """A call and its progress."""
 
-    __slots__ = ("bytes", "call", "commands", "due_s", "is_in_doubt", "link", "parts", "replies", "since_ns")
+    __slots__ = (
+        "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link", "parts", "replies",
+        "since_ns",
+    )  # fmt: skip
 
     def __init__(self, call: Call, commands: bytes, due_s: float) -> None:
         self.call = call
@@ -70,7 +75,11 @@ class PendingCall:
         """The first replies, while they are not complete."""
         self.replies: list[Reply] | None = None if commands else call.with_refusals([])
         self.is_in_doubt = False
-        """Whether the log has the call but not its replies, so that ``replies`` holds UNKNOWN errors."""
+        """Whether the log has the call but the leader knows more. ``replies`` then holds what to answer without it."""
+        self.is_tracked = call.session.on_script_reads is not None and call.has_scripts
+        """Whether client tracking needs the keys that its scripts read (dispatch/forwarding/script_reads)."""
+        self.lacks_report = False
+        """Whether ``replies`` have come without a report of these keys."""
         self.due_s = due_s
         """When it stops waiting for a leader."""
 
@@ -85,6 +94,8 @@ class PendingCall:
         """Return the call as the leader gets it; hot."""
         call, session = self.call, self.call.session
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
+        if self.is_tracked:
+            flags |= TRACKS_SCRIPTS
         message = raft_pb2.ForwardCall(
             call_id=call_id, session_id=session.id, db=call.db, commands=self.commands, flags=flags
         )

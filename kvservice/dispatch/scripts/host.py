@@ -1,4 +1,4 @@
-"""Connects scripts to the rest of the node: the Lua engine, memory limits, MONITOR, tracking and node commands.
+"""Connects scripts to the rest of the node: the Lua engine, memory limits, MONITOR and node commands.
 
 It also serves SCRIPT KILL and FUNCTION STATS, which a follower passes to the leader.
 """
@@ -61,22 +61,12 @@ class Monitors(Protocol):
         """Show a command that a script has called."""
 
 
-class Tracking(Protocol):
-    """What scripts need of dispatch/clients/tracking."""
-
-    def remember_of_script(self, session: Session, spec: CommandSpec, args: Args) -> None:
-        """Record the keys that a client's script reads."""
-
-
 class ScriptHost:
     """The node as its scripts see it; see ``SchedulerHost``."""
 
-    def __init__(
-        self, replica: Replica, monitors: Monitors, tracking: Tracking, new_call: Callable[[Session], ServerCall]
-    ) -> None:
+    def __init__(self, replica: Replica, monitors: Monitors, new_call: Callable[[Session], ServerCall]) -> None:
         self._replica = replica
         self._monitors = monitors
-        self._tracking = tracking
         self._new_call = new_call
         self._session = Session(0, "", "", 0.0)
         self.config = replica.config
@@ -120,13 +110,13 @@ class ScriptHost:
 
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what tells MONITOR and client tracking of a script's commands; None if neither needs them."""
-        caller = session.caller if isinstance(session, CallInParts) else session
-        return partial(self._observe, caller) if self._monitors.sessions or caller.tracking is not None else None
+        return partial(self._observe, session) if self._monitors.sessions or session.on_script_reads else None
 
     def _observe(self, session: Session, db: int, spec: CommandSpec, args: Args) -> None:
         if self._monitors.sessions:
             self._monitors.note_of_script(db, spec, args)
-        self._tracking.remember_of_script(session, spec, args)
+        if session.on_script_reads is not None:
+            self._replica.router.scripts.reads.note(session, spec, args)
 
     def run_node_command(self, db: int, spec: CommandSpec, args: Args) -> Reply:
         """Run a command about the node, such as INFO."""

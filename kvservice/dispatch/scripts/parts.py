@@ -32,7 +32,7 @@ class CallInParts(Session):
         caller = self.caller = call.session
         super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
         self.user, self.forbids, self.protocol = caller.user, caller.forbids, caller.protocol
-        self.due_s = caller.due_s
+        self.due_s, self.on_script_reads = caller.due_s, caller.on_script_reads
         self.pending = 1
         self._replica = replica
         self._term = replica.status.node.term

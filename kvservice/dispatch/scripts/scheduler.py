@@ -21,6 +21,7 @@ from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.scripts.reads import BatchReads
 from kvservice.dispatch.scripts.runs import ScriptRuns, ScriptsHost
 from kvservice.dispatch.slicing.long_entries import FIRST_SLICE_NS
 from kvservice.dispatch.slicing.scheduler import Task
@@ -95,6 +96,7 @@ class ScriptScheduler:
         self._runs: ScriptRuns
         self._waiting: list[Call] = []
         self._running: Batch | None = None
+        self._reads: BatchReads | None = None
         self._sent: Batch | None = None
         """The batch that waits for its entry or its round."""
         self._last_index = 0
@@ -120,6 +122,17 @@ class ScriptScheduler:
         if self._runs.running is None:
             return None
         return self._runs.running, int((self._timers.now() - self._script_began[1]) * 1000)
+
+    @property
+    def reads(self) -> BatchReads:
+        """What the scripts of tracking clients have read in the running batch. Only for a command of that batch."""
+        if self._reads is None:
+            batch = self._running
+            assert batch is not None
+            assert batch.done is not None
+            calls, done = batch.calls, batch.done
+            self._reads = BatchReads(self._draft, self._runner.machine.index, lambda: calls[len(done) - 1].session)
+        return self._reads
 
     def add(self, call: Call) -> None:
         """Queue a call that is counted as pending."""
@@ -239,18 +252,24 @@ class ScriptScheduler:
             self._slices.abandon()
             self._draft.finish()
             self._waiting[:0] = self._running.calls
-            self._running = None
+            self._running = self._reads = None
             self._host.set_busy(False)
 
     def _finish(self, batch: Batch) -> None:
         self._running = None
         self._host.set_busy(False)
         self._requeue_rest(batch)
+        reports = () if self._reads is None else self._reads.reports()
+        self._reads = None
         entry = self._draft.finish()
         if entry.payload:
             batch.payload.append(entry.payload)
-            batch.draft = entry
+            batch.draft, batch.reports = entry, reports
             self._host.reserve(self._runs.commands.added_bytes)
+        else:
+            # Other entries may be applied during the ReadIndex round.
+            for report in reports:
+                report()
         for db, key in self._draft.misses:
             self._runner.machine.notifications.on_miss(db, key)
         self._sent = batch

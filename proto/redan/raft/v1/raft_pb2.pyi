@@ -290,7 +290,7 @@ class ForwardCall(_message.Message):
     def __init__(self, call_id: _Optional[int] = ..., session_id: _Optional[int] = ..., db: _Optional[int] = ..., commands: _Optional[bytes] = ..., flags: _Optional[int] = ..., user: _Optional[bytes] = ...) -> None: ...
 
 class ForwardResponse(_message.Message):
-    __slots__ = ("greeting", "replies", "term", "refused", "commit_index", "confirmed_id", "now_ms", "refused_id", "refusals")
+    __slots__ = ("greeting", "replies", "term", "refused", "commit_index", "confirmed_id", "now_ms", "refused_id", "refusals", "reads", "reports_reads")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -300,6 +300,8 @@ class ForwardResponse(_message.Message):
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
     REFUSED_ID_FIELD_NUMBER: _ClassVar[int]
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    REPORTS_READS_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     replies: _containers.RepeatedCompositeFieldContainer[ForwardReply]
     term: int
@@ -309,7 +311,25 @@ class ForwardResponse(_message.Message):
     now_ms: int
     refused_id: int
     refusals: int
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[ForwardReply, _Mapping]]] = ..., term: _Optional[int] = ..., refused: _Optional[bool] = ..., commit_index: _Optional[int] = ..., confirmed_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., refused_id: _Optional[int] = ..., refusals: _Optional[int] = ...) -> None: ...
+    reads: _containers.RepeatedCompositeFieldContainer[ScriptReads]
+    reports_reads: bool
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[ForwardReply, _Mapping]]] = ..., term: _Optional[int] = ..., refused: _Optional[bool] = ..., commit_index: _Optional[int] = ..., confirmed_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., refused_id: _Optional[int] = ..., refusals: _Optional[int] = ..., reads: _Optional[_Iterable[_Union[ScriptReads, _Mapping]]] = ..., reports_reads: _Optional[bool] = ...) -> None: ...
+
+class ScriptReads(_message.Message):
+    __slots__ = ("session_id", "index", "current", "changed", "overwritten", "is_complete")
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    OVERWRITTEN_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    session_id: int
+    index: int
+    current: _containers.RepeatedScalarFieldContainer[bytes]
+    changed: _containers.RepeatedScalarFieldContainer[bytes]
+    overwritten: _containers.RepeatedScalarFieldContainer[bytes]
+    is_complete: bool
+    def __init__(self, session_id: _Optional[int] = ..., index: _Optional[int] = ..., current: _Optional[_Iterable[bytes]] = ..., changed: _Optional[_Iterable[bytes]] = ..., overwritten: _Optional[_Iterable[bytes]] = ..., is_complete: _Optional[bool] = ...) -> None: ...
 
 class ForwardReply(_message.Message):
     __slots__ = ("call_id", "replies", "not_applied")
