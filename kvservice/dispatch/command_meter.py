@@ -11,6 +11,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.internal_client import InternalSession
 from kvservice.observability.stats import Stats
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -33,6 +34,7 @@ class CommandMeter:
     def set_thresholds(self, slow_us: int, latency_ms: int) -> None:
         """Set the thresholds of the slow log (negative: off) and of the latency monitor (0: off)."""
         self._slow_us = slow_us if slow_us >= 0 else NEVER_US
+        self.logs_all = slow_us == 0
         self.times_each = self._slow_us < ONE_BY_ONE_BELOW_US
         self.watched_ns = min(self._slow_us, latency_ms * 1000 or NEVER_US) * 1000
 
@@ -64,7 +66,12 @@ class CommandMeter:
         """Add a command to the slow log and the latency monitor, if it reached their thresholds."""
         if spec is ANSWERED:
             return
-        if microseconds >= self._slow_us:
+        if isinstance(session, InternalSession) and session.logged_as is not None:
+            # At a threshold of 0, the command is logged when it is answered (dispatch/clients/blocked).
+            if not self.logs_all:
+                client, command = session.logged_as
+                self._stats.slowlog.note(command, microseconds, client)
+        elif microseconds >= self._slow_us:
             # A transaction is logged with the arguments of all its commands.
             args = args if spec.inside is None else [b"EXEC", *chain.from_iterable(spec.inside(args))]
             self._stats.slowlog.note(args, microseconds, session)

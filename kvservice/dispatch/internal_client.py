@@ -21,6 +21,9 @@ OnReplies = Callable[[list[Reply]], None]
 class InternalSession(CollectingSession[OnReplies]):
     """The session of one request of the node itself."""
 
+    logged_as: tuple[Session, Args] | None = None
+    """The client and its command, if the request stands for one. The slow log shows these if the request is slow."""
+
     def __init__(self, session_id: int, db: int) -> None:
         super().__init__(session_id, "", "", 0.0)
         self.db = db

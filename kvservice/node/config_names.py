@@ -23,8 +23,7 @@ TUNING: Final[Mapping[str, str]] = {
     "active-defrag-threshold-upper": "0", "proc-title-template": "", "crash-log-enabled": "no",
     "crash-memcheck-enabled": "no", "ignore-warnings": "", "close-on-oom": "no",
     "shutdown-on-sigint": "default", "shutdown-on-sigterm": "default", "oom-score-adj": "no",
-    "oom-score-adj-values": "0 0 0", "acllog-max-len": "128",
-    "tracking-table-max-keys": "1000000",
+    "oom-score-adj-values": "0 0 0",
     # Memory: deletes are in line, except that a flushed database is taken apart in slices.
     "maxmemory-eviction-tenacity": "10", "lazyfree-lazy-eviction": "no", "lazyfree-lazy-expire": "no",
     "lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-del": "no", "lazyfree-lazy-user-flush": "yes",

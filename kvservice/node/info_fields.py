@@ -125,7 +125,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("blocked_clients", lambda r: r.node.blocked_clients),
         Figure("tracking_clients", lambda r: sum(each.tracking is not None for each in r.node.sessions.values())),
         Figure("clients_in_timeout_table", lambda r: r.node.timed_clients),
-        *_always(0, "total_blocking_keys total_blocking_keys_on_nokey"),
+        Figure("total_blocking_keys", lambda r: r.node.count_blocking_keys()[0]),
+        Figure("total_blocking_keys_on_nokey", lambda r: r.node.count_blocking_keys()[1]),
     ],
     "Memory": [
         *_sized("used_memory", lambda r: r.used_bytes,

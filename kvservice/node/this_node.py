@@ -75,6 +75,8 @@ class ThisNode:
         """Which server handles gRPC clients, once one does: "compiled" or "grpc.aio"."""
         self.count_tracked: Callable[[], tuple[int, int, int]] = lambda: (0, 0, 0)
         """Returns the totals of client tracking: tracked keys, pairs of key and client, and prefixes."""
+        self.count_blocking_keys: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
         self.save: Callable[[], Pending] = Pending
         """Starts a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
         self.reload: Callable[[], Pending] = Pending

@@ -20,6 +20,11 @@ from kvservice.settings.config import Config
 ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 REDACTED: Final = b"(redacted)"
+OPTIONS_WITH_SECRETS: Final = {
+    b"HELLO": (1, {b"AUTH": 2, b"SETNAME": 1}),
+    b"MIGRATE": (6, {b"AUTH": 1, b"AUTH2": 2}),
+}
+"""Where a command's options may begin, and how many operands each has. An operand may look like an option."""
 
 
 class SlowCommand(NamedTuple):
@@ -69,22 +74,19 @@ class SlowLog:
 
 def redacted(args: Args) -> Args:
     """Return a command with its passwords replaced."""
-    name = args[0].upper()
+    name = bytes(args[0]).upper()
     if name == b"AUTH":
         return [args[0], *[REDACTED] * (len(args) - 1)]
     kept = list(args)
     upper = [arg.upper() if len(arg) < 32 else arg for arg in args]
     if name == b"ACL" and upper[1:2] == [b"SETUSER"]:
         kept[2:] = [REDACTED] * len(kept[2:])
-    if name == b"HELLO" and b"AUTH" in upper:
-        first = upper.index(b"AUTH") + 1
-        kept[first : first + 2] = [REDACTED] * len(kept[first : first + 2])
-    if name == b"MIGRATE":
-        for word, count in ((b"AUTH", 1), (b"AUTH2", 2)):
-            # Options follow host, port, key, database and timeout.
-            if word in upper[6:]:
-                first = upper.index(word, 6) + 1
-                kept[first : first + count] = [REDACTED] * len(kept[first : first + count])
+    at, options = OPTIONS_WITH_SECRETS.get(name, (len(args), {}))
+    while at < len(args):
+        count = options.get(upper[at], 0)
+        if upper[at] != b"SETNAME":
+            kept[at + 1 : at + 1 + count] = [REDACTED] * len(kept[at + 1 : at + 1 + count])
+        at += 1 + count
     if name == b"CONFIG" and upper[1:2] == [b"SET"]:
         for at in range(2, len(args) - 1, 2):
             if upper[at] in (b"REQUIREPASS", b"MASTERAUTH", b"TLS-KEY-FILE-PASS"):

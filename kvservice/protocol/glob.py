@@ -4,6 +4,9 @@ A pattern consists of fixed-length segments with stars between them. The earlies
 always good enough, so every star becomes an atomic group. Matching therefore never backtracks, and for any pattern its
 time is at most proportional to the length of the pattern times the length of the name.
 
+Compiling cannot pause, and takes about 2 µs for each byte and 25 µs for each star. So a long pattern is compiled only
+when it meets a name that is long enough to match it.
+
 Guarantees: matches as Redis does, also for unclosed classes, reversed ranges, escapes in classes and trailing
 backslashes. The last 256 compiled patterns are cached.
 Leaves to the caller: keeping patterns that are tried again and again in a ``PatternIndex`` (protocol/name_indexes).
@@ -15,31 +18,75 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from itertools import takewhile
 from typing import Final
 
 Matches = Callable[[bytes], bool]
 
-SPECIAL: Final = frozenset(b"*?[\\")
+SHORT_BYTES_MAX: Final = 128
+"""A pattern of up to this length is compiled at once, in at most 2 ms."""
+STARS_MAX: Final = 1000
+"""In Redis, a pattern matches nothing if it has more runs of stars than this, not counting one at its end."""
 NEVER: Final = b"(?!)"
 ANY: Final = b"."
+
+_SPECIAL: Final = re.compile(rb"[*?[\\]")
+_CLASS_ITEM: Final = re.compile(rb"\\.|[^\]]-.|[^\]]", re.DOTALL)
+_TOKEN: Final = re.compile(
+    rb"(?P<stars>\*+)|\[(?P<not>\^?)(?P<items>(?:%b)*+)\]?|\\?." % _CLASS_ITEM.pattern, re.DOTALL
+)
+"""A run of stars, or else the part of a pattern that matches one byte."""
 
 
 def is_literal(pattern: bytes) -> bool:
     """Return whether a pattern matches only itself."""
-    return SPECIAL.isdisjoint(pattern)
+    return _SPECIAL.search(pattern) is None
 
 
 def literal_start(pattern: bytes) -> bytes:
     """Return the prefix that all names matching a pattern share."""
-    return bytes(takewhile(lambda byte: byte not in SPECIAL, pattern))
+    special = _SPECIAL.search(pattern)
+    return bytes(pattern if special is None else pattern[: special.span()[0]])
 
 
 @lru_cache(maxsize=256)
-def matcher(pattern: bytes, ignore_case: bool = False) -> Matches:
-    """Return a function that tests whether a name matches ``pattern``."""
+def matcher(pattern: bytes, ignore_case: bool = False, limits_stars: bool = True) -> Matches:
+    """Return a function that tests whether a name matches ``pattern``. ``limits_stars`` applies STARS_MAX."""
     if is_literal(pattern) and not ignore_case:
         return pattern.__eq__
+    if len(pattern) <= SHORT_BYTES_MAX:
+        return _compiled(pattern, ignore_case)
+    return _LongPattern(pattern, ignore_case, limits_stars).matches
+
+
+class _LongPattern:
+    """A pattern that is read only as far as the longest name so far could match it."""
+
+    def __init__(self, pattern: bytes, ignore_case: bool, limits_stars: bool) -> None:
+        self._pattern = pattern
+        self._ignore_case = ignore_case
+        self._stars_left = STARS_MAX if limits_stars else len(pattern)
+        self._position = 0
+        self._length_min = 0
+        """The number of bytes that the pattern needs up to ``_position``."""
+        self._matches: Matches | None = None
+
+    def matches(self, name: bytes) -> bool:
+        while self._matches is None:
+            if self._length_min > len(name) or self._stars_left < 0:
+                return False
+            token = _TOKEN.match(self._pattern, self._position)
+            if token is None:
+                self._matches = _compiled(self._pattern, self._ignore_case)
+                continue
+            self._position = token.end()
+            if token.lastgroup != "stars":
+                self._length_min += 1
+            elif self._position < len(self._pattern):
+                self._stars_left -= 1
+        return self._matches(name)
+
+
+def _compiled(pattern: bytes, ignore_case: bool) -> Matches:
     flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)
     fullmatch = re.compile(translated(pattern), flags).fullmatch
     only_stars = not pattern.strip(b"*")
@@ -54,23 +101,13 @@ def matcher(pattern: bytes, ignore_case: bool = False) -> Matches:
 def translated(pattern: bytes) -> bytes:
     """Return the regular expression of a glob."""
     segments: list[list[bytes]] = [[]]
-    position = 0
-    while position < len(pattern):
-        byte = pattern[position]
-        position += 1
-        if byte == 0x2A:
-            if segments[-1] or len(segments) == 1:
-                segments.append([])
-        elif byte == 0x3F:
-            segments[-1].append(ANY)
-        elif byte == 0x5B:
-            part, position = _class(pattern, position)
-            segments[-1].append(part)
+    for token in _TOKEN.finditer(pattern):
+        if token.lastgroup == "stars":
+            segments.append([])
+        elif token.lastgroup == "items":
+            segments[-1].append(_class(token["items"], is_negated=bool(token["not"])))
         else:
-            if byte == 0x5C and position < len(pattern):
-                byte = pattern[position]
-                position += 1
-            segments[-1].append(re.escape(bytes((byte,))))
+            segments[-1].append(ANY if token[0] == b"?" else re.escape(token[0][-1:]))
     parts = [b"".join(row) for row in segments]
     if len(parts) == 1:
         return parts[0]
@@ -78,29 +115,14 @@ def translated(pattern: bytes) -> bytes:
     return parts[0] + middle + b".*" + parts[-1]
 
 
-def _class(pattern: bytes, position: int) -> tuple[bytes, int]:
-    """Translate the character class that starts at ``position``, after its ``[``; also return where it ends."""
-    end = len(pattern)
-    negated = pattern[position : position + 1] == b"^"
-    position += negated
-    ranges: list[tuple[int, int]] = []
-    while position < end:
-        byte = pattern[position]
-        left = end - position
-        if byte == 0x5C and left >= 2:
-            ranges.append((pattern[position + 1], pattern[position + 1]))
-            position += 2
-        elif byte == 0x5D:
-            position += 1
-            break
-        elif left >= 3 and pattern[position + 1] == 0x2D:
-            low, high = sorted((byte, pattern[position + 2]))
-            ranges.append((low, high))
-            position += 3
-        else:
-            ranges.append((byte, byte))
-            position += 1
-    if not ranges:
-        return (ANY if negated else NEVER), position
-    body = b"".join(b"\\x%02x-\\x%02x" % pair for pair in ranges)
-    return b"[%b%b]" % (b"^" if negated else b"", body), position
+def _class(items: bytes, *, is_negated: bool) -> bytes:
+    """Translate the inside of a character class. The result has at most 128 ranges, however long the class is."""
+    members = bytearray(256)
+    for item in set(_CLASS_ITEM.findall(items)):
+        low, high = sorted((item[0] if len(item) == 3 else item[-1], item[-1]))
+        members[low : high + 1] = b"x" * (high + 1 - low)
+    runs = [run.span() for run in re.finditer(b"x+", members)]
+    body = b"".join(b"\\x%02x-\\x%02x" % (first, end - 1) for first, end in runs)
+    if not body:
+        return ANY if is_negated else NEVER
+    return b"[%b%b]" % (b"^" if is_negated else b"", body)

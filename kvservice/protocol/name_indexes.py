@@ -82,7 +82,8 @@ class _Glob(Generic[V]):
 
     def matches(self, name: bytes) -> bool:
         if self._matches is None:
-            self._matches = matcher(self.pattern)
+            # Released versions have no such limit, and the reply of PUBLISH must be the same on every member.
+            self._matches = matcher(self.pattern, limits_stars=False)
         return self._matches(name)
 
 

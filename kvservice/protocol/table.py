@@ -248,8 +248,9 @@ class CommandSpec:
         fixed(self, "fast_path_args_max", min(self.arity_max, MANY_ARGUMENTS - 1))
         # A script counts as a write unless it is declared read-only: what it does is known only after it has run.
         uses = self.flags | {self.access}
-        fixed(self, "is_write", "write" in uses or (self.is_script and "readonly" not in uses))
         fixed(self, "is_data", self.plane is Plane.DATA)
+        # A refused command, such as MIGRATE, has the flags that it has in Redis, but writes nothing.
+        fixed(self, "is_write", self.is_data and ("write" in uses or (self.is_script and "readonly" not in uses)))
         takes_fast_path = self.is_data and not (
             self.subcommands or self.check_growth or self.is_script or self.blocking
         )
@@ -262,7 +263,7 @@ class CommandSpec:
             takes_fast_path and (self.begin is None or self.begins_from > self.fast_path_args_max),
         )
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
-        fixed(self, "deny_oom", "denyoom" in self.flags)
+        fixed(self, "deny_oom", self.is_data and "denyoom" in self.flags)
         fixed(self, "is_quick", "fast" in self.flags if self.quick is None else self.quick)
 
     def keys_of(self, args: Args) -> Sequence[bytes]:

@@ -350,6 +350,13 @@ class Config(BaseModel):
         "", "Second password that is valid besides requirepass, while that is being changed; empty = none.",
         secret=True,
     )  # fmt: skip
+    tracking_table_max_keys: Whole = _clients(
+        1_000_000, "Maximum number of keys that CLIENT TRACKING remembers; the oldest are invalidated to make room. "
+        "0 = no limit.", unit="keys", mutable=True, ge=0, le=2**63 - 1,
+    )  # fmt: skip
+    acllog_max_len: Whole = _clients(
+        128, "Maximum number of entries in ACL LOG.", unit="entries", mutable=True, ge=0, le=2**63 - 1
+    )
     aclfile: OptionalFile = _clients(
         None, "File of ACL users in Redis's format; use the same on every node. Its users replace the cluster's "
         "whenever the file changes, and on ACL LOAD.",

@@ -64,6 +64,7 @@ def _write_output_limit(config: Config) -> str:
 
 
 _PARAMETERS: Final = (
+    _plain("acllog-max-len"),
     _plain("databases"),
     _plain("enable-debug-command"),
     _plain("lfu-decay-time"),
@@ -79,6 +80,7 @@ _PARAMETERS: Final = (
     _plain("slowlog-max-len"),
     _plain("tcp-keepalive"),
     _plain("timeout"),
+    _plain("tracking-table-max-keys"),
     _plain("proto-max-bulk-len", "value_bytes_max"),
     _plain("busy-reply-threshold"),
     _plain("client-query-buffer-limit", "query_buffer_bytes_max"),

@@ -66,7 +66,9 @@ class Machine:
         self.notifications = Notifications(self.context)
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
         self.digests = StateDigests(self.databases, self.once, self.tables, table.find_any)
-        self.ready_keys = ReadyKeys(self.context, table, self.digests)
+        self.failures: list[tuple[CommandSpec, RedanError]] = []
+        """Failed commands that are not counted in the statistics yet; whoever counts them clears the list."""
+        self.ready_keys = ReadyKeys(self.context, table, self.digests, self.failures)
         self._followers: list[KeyWatches[Database]] = []
         """Node-local listeners for key changes."""
         self.on_replaced: Callable[[], None] = lambda: None
@@ -90,8 +92,6 @@ class Machine:
         """Payload of the entry that is being applied."""
         self._snapshot: SlotSaver | None = None
         self._digesting: SnapshotWalk | None = None
-        self.failures: list[tuple[CommandSpec, RedanError]] = []
-        """Failed commands that are not counted in the statistics yet; whoever counts them clears the list."""
         self.called: list[tuple[CommandSpec, int]] = []
         """Likewise the commands that ran inside EXEC or TXN, with the number of calls."""
         self.on_defect: Callable[[CommandSpec, BaseException], None] = lambda _spec, _error: None

@@ -9,6 +9,9 @@ Leaves to the caller: reporting where commands and entries begin and end (state_
 
 from __future__ import annotations
 
+from collections.abc import MutableSequence
+from typing import Any
+
 from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import StateDigests
@@ -19,7 +22,11 @@ from replication.feature_level import CORRECTED_LEVEL
 class ReadyKeys:
     """Serves the blocked clients of one machine."""
 
-    def __init__(self, context: Context, table: CommandTable, digests: StateDigests) -> None:
+    def __init__(
+        self, context: Context, table: CommandTable, digests: StateDigests, failures: MutableSequence[Any]
+    ) -> None:
+        self._failures = failures
+        """``Machine.failures``. Errors of blocked clients are taken out, because each client's node counts them."""
         self._context = context
         self._table = table
         self._digests = digests
@@ -47,11 +54,15 @@ class ReadyKeys:
             self.waits.are_together = False
             self.serve()
         if self.waits.lost_keys:
+            failed = len(self._failures)
             self._digests.answered(self.waits.end_lost(self._context, self._table.spec_for))
+            del self._failures[failed:]
 
     def serve(self) -> None:
         """Serve the clients blocked on ready keys, unless a transaction or script is still running."""
         if not self.depth and not self.waits.are_together:
             self.is_serving = True
+            failed = len(self._failures)
             self._digests.answered(self.waits.serve(self._context, self._table.spec_for))
+            del self._failures[failed:]
             self.is_serving = False

@@ -59,7 +59,7 @@ CATEGORIES_OF_FLAG: Final = {
     "write": "write", "readonly": "read", "fast": "fast", "blocking": "blocking", "pubsub": "pubsub",
     "admin": "admin dangerous",
 }  # fmt: skip
-KEY_FLAGS: Final = flags("RO RW OW RM access update insert delete variable_flags not_key")
+KEY_FLAGS: Final = flags("RO RW OW RM access update insert delete variable_flags not_key incomplete")
 
 OF_KEYS: Final = "O(N) where N is the number of keys named"
 OF_VALUE: Final = "O(N) where N is the size of the value"

@@ -135,6 +135,8 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         wrapping(
             PREFIX, spec, run, -(COMMAND_AT + 2), flags=spec.flags - {"blocking", "readonly"} | {"write"},
             find_keys=_keys_from(COMMAND_AT, table),
+            # A command that has run as a read first is counted already.
+            counts_as=spec if spec.blocking.fixed is None else None,
         )
         for spec in (*table.specs, *table.internal_specs)
         if spec.blocking is not None

@@ -162,8 +162,11 @@ def check_bitfield(args: Args, _length_of: Callable[[bytes], int], bytes_max: in
 
 
 def _key_access(args: Args) -> str:
-    """BITFIELD writes only with SET or INCRBY."""
-    return "RW access update" if {b"SET", b"INCRBY"} & {arg.upper() for arg in args[2:]} else "RO access"
+    """BITFIELD counts as a read only if it consists of complete GET and OVERFLOW operations."""
+    at = 2
+    while at < len(args) and (word := args[at].upper()) in (b"GET", b"OVERFLOW"):
+        at += 3 if word == b"GET" else 2
+    return "RO access" if at == len(args) else "RW access update"
 
 
 def length_written(args: Args) -> int:

@@ -27,6 +27,7 @@ Leaves to the caller: holding the client's later commands (dispatch/node_command
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
@@ -46,13 +47,13 @@ from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.errors import LeadershipLost, OutcomeUnknownError
+from kvservice.errors import LeadershipLost, OutcomeUnknownError, RequestError
 from kvservice.node.acl.users import Rights
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, is_null
+from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, Place, is_null
 
 RETRY_SECONDS: Final = 0.05
 """The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
@@ -67,12 +68,14 @@ has just declared the follower dead, the entry that says so arrives in that time
 class BlockedClient:
     """One client and its blocking command."""
 
-    __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "session", "since_s", "snapshots", "spec")
+    __slots__ = (
+        "args", "args_as_sent", "has_left", "is_in_log", "name", "pending", "session", "since_s", "snapshots", "spec"
+    )  # fmt: skip
 
     def __init__(self, session: Session, spec: CommandSpec, args: Args, since_s: float) -> None:
         self.session = session
         self.spec = spec
-        self.args = args
+        self.args = self.args_as_sent = args
         self.since_s = since_s
         self.name = b""
         self.pending = Pending()
@@ -159,6 +162,16 @@ class BlockedClients:
         """Return whether a session is blocked."""
         return session in self._by_session
 
+    def key_counts(self) -> tuple[int, int]:
+        """Return how many keys this node's clients are blocked on, and how many of those XREADGROUP needs to exist."""
+        places: set[Place] = set()
+        for session, client in self._by_session.items():
+            assert client.spec.blocking is not None
+            # A command with wrong arguments is among the clients until its error comes back.
+            with suppress(RequestError):
+                places.update((session.db, bytes(key)) for key in client.spec.blocking.keys(client.args))
+        return len(places), len(self._needed)
+
     def disconnected(self, session: Session) -> None:
         """End the wait of a session, if it has one, without answering."""
         client = self._by_session.pop(session, None)
@@ -194,6 +207,7 @@ class BlockedClients:
         self._rights.represent(session, session.user)
         if session.forbids is not None and (error := session.forbids(client.spec, client.args)) is not None:
             self.disconnected(session)
+            self._runner.stats.rejected(client.spec, error)
             client.pending.resolve(ErrorReply(error))
 
     # -- sending ------------------------------------------------------------------------------------------------------
@@ -215,7 +229,7 @@ class BlockedClients:
                     self._answer_to(client, refusal)
 
         command = [LOOK + client.spec.name.upper().encode(), *client.args]
-        self._internal.ask(client.session.db, [command], answered)
+        self._ask_for(client, command, answered)
 
     def _send(self, client: BlockedClient) -> None:
         """Send the command under a new name. The time that the client has already waited counts toward its timeout."""
@@ -224,7 +238,12 @@ class BlockedClients:
         self._clients[client.name] = client
         waited_ms = int((self._timers.now() - client.since_s) * 1000)
         command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
-        self._internal.ask(client.session.db, [command], partial(self._leader_replied, client.name))
+        self._ask_for(client, command, partial(self._leader_replied, client.name))
+
+    def _ask_for(self, client: BlockedClient, command: Args, answered: Callable[[list[Reply]], None]) -> None:
+        caller = self._internal.new_session(client.session.db)
+        caller.logged_as = client.session, client.args_as_sent
+        self._internal.ask(client.session.db, [command], answered, caller)
 
     def _leader_replied(self, name: bytes, replies: list[Reply]) -> None:
         [reply] = replies
@@ -280,6 +299,9 @@ class BlockedClients:
         """Take the reply to a wait that has ended. The table reports the waits of all nodes."""
         if name not in self._clients:
             return
+        if type(reply) is ErrorReply:
+            # Every node runs the command again, and only the client's node counts its error (state_machine/ready_keys).
+            self._runner.stats.failed(self._clients[name].spec, reply.cause)
         if self._status.node.is_leader:
             self._answer(name, reply)
             return
@@ -325,6 +347,9 @@ class BlockedClients:
         self._needed.remove(client.session)
         if not isinstance(reply, ErrorReply):
             self._runner.on_write_answered(None)
+        if self._runner.meter.logs_all:
+            # Not at once, so that it follows the command that has served it. The time spent blocked does not count.
+            self._timers.soon(partial(self._runner.stats.slowlog.note, client.args_as_sent, 0, client.session))
         client.pending.resolve(reply)
 
     def _give_back(self, client: BlockedClient, reply: Reply) -> None:

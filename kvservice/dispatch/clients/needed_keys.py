@@ -38,6 +38,9 @@ class NeededKeys:
         """The applied index at which all keys were last found to exist."""
         self._is_in_flight = False
 
+    def __len__(self) -> int:
+        return len(self._clients)
+
     def add(self, session: Session, keys: Sequence[bytes]) -> None:
         """Note the keys of a client that begins to wait."""
         places = self._of_session[session] = [(session.db, key) for key in keys]

@@ -1,7 +1,7 @@
 """Checks whether a user may run a command with its keys and channels.
 
 A command is allowed if one selector allows all of it. If none does, the error comes from the selector that passed the
-most checks (command, then keys, then channels).
+most checks (command, then keys, then channels), and of those from the one that failed at the latest argument.
 
 Guarantees: the order of checks and the error texts of Redis 7.2. Commands wrapped in others (a transaction, a write
 with a request id) are checked one by one.
@@ -12,9 +12,9 @@ Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 from typing import Final, NamedTuple
 
+from kvservice.commands.generic.sort import WORDS as SORT_OPERANDS
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
@@ -42,6 +42,13 @@ class Denial(NamedTuple):
     """One of command, key and channel."""
     name: bytes
     """The name of the command, key or channel."""
+    position: int = 0
+    """Its index among the command's keys or channels."""
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """How far the checks got."""
+        return FURTHEST.index(self.reason), self.position
 
     def text(self, user: bytes, *, is_open: bool) -> str:
         """Return Redis's error text; it names the key or channel only if ``is_open``."""
@@ -87,7 +94,7 @@ def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> De
         found = _denial_of(selector, spec, args)
         if found is None:
             return None
-        if furthest is None or FURTHEST.index(found.reason) > FURTHEST.index(furthest.reason):
+        if furthest is None or found.progress > furthest.progress:
             furthest = found
     return furthest
 
@@ -137,11 +144,11 @@ def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | No
     if not selector.has_all_keys:
         for position, key in enumerate(spec.keys_of(args)):
             if not may_access(selector, key, _access_of(spec, args, position)):
-                return Denial(KEY, bytes(key))
+                return Denial(KEY, bytes(key), position)
     if spec.channels is not None and not selector.has_all_channels:
-        for channel in args[spec.channels]:
+        for position, channel in enumerate(args[spec.channels]):
             if not _may_use(selector, channel, is_pattern=spec.has_channel_patterns):
-                return Denial(CHANNEL, bytes(channel))
+                return Denial(CHANNEL, bytes(channel), position)
     return None
 
 
@@ -173,10 +180,12 @@ def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | No
     """Return an error if SORT uses BY or GET with a pattern and the user may not read all keys, or else None."""
     if any(spec.name in each.allowed and each.reads_all_keys for each in user.selectors):
         return None
-    words = [word.upper() for word in args[2:]]
-    for word, pattern in pairwise([*words, b""]):
-        if word == b"GET" or (word == b"BY" and b"*" in pattern):
+    at = 2
+    while at < len(args) - 1:
+        word = bytes(args[at]).upper()
+        if word == b"GET" or (word == b"BY" and b"*" in args[at + 1]):
             return RequestError(f"{word.decode()} option of SORT denied due to insufficient ACL permissions.")
+        at += 1 + SORT_OPERANDS.get(word, 0)
     return None
 
 

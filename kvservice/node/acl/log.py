@@ -5,11 +5,15 @@ Reference: redis/src/acl.c, addACLLogEntry.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
+from itertools import islice
 from time import time
 from typing import Final
 
-ENTRIES_MAX: Final = 128
+from kvservice.settings.config import Config
+
+SEARCHED_MAX: Final = 10
+"""A denial is merged only with one of the newest entries, as in Redis."""
 ALIKE_SECONDS: Final = 60.0
 """The same denial within this time raises the count of its entry and adds no new one."""
 AUTH: Final = "auth"
@@ -42,8 +46,9 @@ class Refused:
 class AccessLog:
     """The denials of one node since it started."""
 
-    def __init__(self) -> None:
-        self.entries: list[Refused] = []
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self.entries: deque[Refused] = deque()
         self.counts: Counter[str] = Counter()
         """The number of denials for each reason."""
         self._numbers = 0
@@ -51,7 +56,8 @@ class AccessLog:
     def note(self, reason: str, context: str, name: bytes, user: bytes, client: str) -> None:
         """Record a denial."""
         self.counts[reason] += 1
-        found = next((entry for entry in self.entries if entry.is_like(reason, context, name, user)), None)
+        newest = islice(self.entries, SEARCHED_MAX)
+        found = next((entry for entry in newest if entry.is_like(reason, context, name, user)), None)
         if found is None:
             found = Refused(self._numbers, reason, context, name, user)
             self._numbers += 1
@@ -60,5 +66,6 @@ class AccessLog:
         found.count += 1
         found.last_s = time()
         found.client = client
-        self.entries.insert(0, found)
-        del self.entries[ENTRIES_MAX:]
+        self.entries.appendleft(found)
+        while len(self.entries) > self._config.acllog_max_len:
+            self.entries.pop()

@@ -76,7 +76,7 @@ class Rights:
         """The ``requirepass`` with which the cached default user was built."""
         self.version = 0
         """Counts changes of rules."""
-        self.log = AccessLog()
+        self.log = AccessLog(config)
         self._failures: dict[str, tuple[int, float]] = {}
         """For each host, the number of wrong passwords and the time of the last one."""
         self.rules: Rules = dict(users.rules)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from itertools import islice
 from time import time
 from typing import Final
 
@@ -277,7 +278,7 @@ def log(call: ServerCall, args: Args) -> Reply:
             b"timestamp-created": int(entry.created_s * 1000),
             b"timestamp-last-updated": int(entry.last_s * 1000),
         }
-        for entry in noted.entries[:count]
+        for entry in islice(noted.entries, count)
     ]
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
+from kvservice.node.acl.users import Rights
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.session import Session
@@ -18,7 +19,6 @@ from kvservice.protocol.table import Args
 
 _KINDS: Final = {b"NORMAL": "normal", b"MASTER": "master", b"REPLICA": "replica", b"SLAVE": "replica",
                  b"PUBSUB": "pubsub"}  # fmt: skip
-KNOWN_USERS: Final = (b"default",)
 
 
 def client_type(word: bytes) -> str:
@@ -67,7 +67,7 @@ def kill(call: ServerCall, args: Args) -> Reply:
         chosen.address = args[2]
         chosen.spares_caller = False
     else:
-        _read_options(chosen, args)
+        _read_options(chosen, args, call.node.rights)
     now_s = time.monotonic()
     doomed = [session for session in call.node.sessions.values() if chosen.matches(session, call.session, now_s)]
     for session in doomed:
@@ -82,7 +82,7 @@ def kill(call: ServerCall, args: Args) -> Reply:
     return OK
 
 
-def _read_options(chosen: KillFilter, args: Args) -> None:
+def _read_options(chosen: KillFilter, args: Args, rights: Rights) -> None:
     if len(args) % 2:
         raise RequestError(SYNTAX_ERROR)
     for at in range(2, len(args), 2):
@@ -98,7 +98,7 @@ def _read_options(chosen: KillFilter, args: Args) -> None:
             case b"LADDR":
                 chosen.local_address = value
             case b"USER":
-                if value not in KNOWN_USERS:
+                if rights.find(value) is None:
                     raise RequestError(f"No such user '{text}'")
                 chosen.user = value
             case b"TYPE":

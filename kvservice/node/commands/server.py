@@ -9,6 +9,7 @@ Reference: the Redis command pages of the server group; texts of redis-server 7.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
@@ -17,7 +18,7 @@ from kvservice.errors import RequestError
 from kvservice.node.cluster_shape import followers
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Status
-from kvservice.protocol.table import Args, Plane
+from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
 _SAVING: Final = "admin noscript no_async_loading"
@@ -186,13 +187,28 @@ command.refuse(
     "replconf", "admin noscript loading stale allow_busy", f"{_COPIED}; `redan serve --join` adds one", since="3.0.0",
     arity=-1, needs_connection=True,
 )  # fmt: skip
+
+
+def _migrated_keys(args: Args) -> Sequence[bytes]:
+    """Return the key of MIGRATE, or the keys after its option KEYS, which requires an empty key."""
+    at = 6
+    while at < len(args):
+        word = args[at].upper()
+        if word == b"KEYS":
+            return () if args[3] else args[at + 1 :]
+        at += 1 + (word == b"AUTH") + 2 * (word == b"AUTH2")
+    return args[3:4]
+
+
 command.refuse(
-    "migrate", "", "nodes call no other servers; take values with DUMP here, and give them to RESTORE there",
-    since="2.6.0", arity=-6, group="generic", categories="keyspace write dangerous",
+    "migrate", "write", "nodes call no other servers; take values with DUMP here, and give them to RESTORE there",
+    since="2.6.0", arity=-6, group="generic", categories="keyspace dangerous", tips="nondeterministic_output",
+    positions=KeySpec(3, 3), keys="RW access delete, RW access delete incomplete", find_keys=_migrated_keys,
+    more_keys=(KeysAfter("KEYS", -2, last=-1),),
 )  # fmt: skip
 command.refuse(
-    "restore-asking", "", "slots never move; use RESTORE", since="3.0.0", arity=-4, group="generic",
-    categories="keyspace write dangerous",
+    "restore-asking", "write denyoom asking", "slots never move; use RESTORE", since="3.0.0", arity=-4, group="generic",
+    categories="keyspace dangerous", positions=KeySpec(1, 1), keys="OW update",
 )  # fmt: skip
 command.container(
     "module", "Commands about modules.", "LIST\n    Return the loaded modules: there are none.", since="4.0.0"

@@ -6,9 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvservice.protocol import glob
 from kvservice.protocol.glob import matcher
+from kvservice.protocol.name_indexes import PatternIndex
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
+from tests.harness.work import steps_of
 
 ALPHABET = b"ab-]^\\\n"
 
@@ -45,6 +48,33 @@ def test_case_is_ignored_on_request() -> None:
 def test_a_pattern_of_many_stars_never_goes_back() -> None:
     """A matcher that went back would try more places for the stars than can be tried in a lifetime."""
     assert not matcher(b"*a" * 200 + b"b")(b"a" * 10_000)
+
+
+@pytest.mark.parametrize("part", [b"*?", b"?", b"[ab]", b"\\a"])
+def test_a_long_pattern_is_not_compiled_for_a_name_that_is_too_short(part: bytes) -> None:
+    assert steps_of(lambda: matcher(part * 20_000)(b"a key")) < 200
+
+
+def test_a_long_pattern_matches_a_long_name_after_a_short_one() -> None:
+    matches = matcher(b"a?[a-c]*" * 100)
+    assert [matches(name) for name in (b"abc", b"abc" * 100, b"abd" * 100, b"abc" * 99)] == [False, True, False, False]
+
+
+def test_a_long_class_is_compiled_as_a_short_one() -> None:
+    assert glob.translated(b"[" + b"cab" * 20_000 + b"]") == glob.translated(b"[a-c]")
+
+
+def test_a_pattern_with_more_than_a_thousand_stars_matches_nothing() -> None:
+    name = b"a" * 50_000
+    assert matcher(b"**?" * 1000 + b"*")(name)
+    assert not matcher(b"*?" * 1001)(name)
+    assert steps_of(lambda: matcher(b"*?" * 50_000)(name)) < 30_000
+
+
+def test_a_subscription_may_have_any_number_of_stars_as_in_released_versions() -> None:
+    index: PatternIndex[int] = PatternIndex()
+    index[b"*?" * 1001] = 1
+    assert index.matching(b"a" * 1001)
 
 
 @settings(max_examples=300)

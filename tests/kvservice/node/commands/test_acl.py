@@ -113,3 +113,51 @@ def test_the_node_and_the_digest_follow_the_table():
         assert (rights.rules, rights.revision) == (table.rules, table.revision)
         assert rights.default.text() == rights.edited(b"default").text()
         assert table.digest == sum(google_crc32c.value(repr(record).encode()) for record in table.records())
+
+
+def logged_in(bench, rules):
+    """Return a client of a new user ``u``."""
+    peer = bench.peer()
+    assert bench.run(peer, f"ACL SETUSER u on nopass {rules}", "AUTH u any") == [OK, OK]
+    return peer
+
+
+def logged_objects(bench):
+    return [entry[b"object"] for entry in bench.run(bench.peer(), "ACL LOG 100")[0]]
+
+
+def test_client_kill_closes_the_connections_of_any_user():
+    bench = Bench()
+    bob, other = logged_in(bench, "+@all"), bench.peer()
+    replies = bench.run(bench.peer(), "CLIENT KILL USER u", "CLIENT KILL USER nobody")
+    assert texts(replies) == [1, "ERR No such user 'nobody'"]
+    assert (bob.is_closed, other.is_closed) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("rules", "command", "denied"),
+    [
+        ("+mget ~key (+mget ~key ~k2)", "MGET k2 k3", b"k3"),
+        ("+mget ~k2 (+mget ~key)", "MGET k2 k3", b"k3"),
+        ("+subscribe &a (+subscribe &b)", "SUBSCRIBE b c", b"c"),
+    ],
+)
+def test_the_log_names_what_the_selector_that_got_furthest_denies(rules, command, denied):
+    bench = Bench()
+    bench.run(logged_in(bench, rules), command)
+    assert logged_objects(bench) == [denied]
+
+
+def test_the_log_is_as_long_as_its_setting_says():
+    bench = Bench()
+    replies = bench.run(bench.peer(), "CONFIG SET acllog-max-len 2", "CONFIG GET acllog-max-len")
+    assert replies == [OK, {b"acllog-max-len": b"2"}]
+    bench.run(logged_in(bench, "+get"), *[f"GET {number}" for number in range(5)])
+    assert logged_objects(bench) == [b"4", b"3"]
+
+
+def test_an_operand_of_sort_is_not_taken_for_an_option():
+    bench = Bench()
+    peer = logged_in(bench, "+@all ~l ~get")
+    assert bench.run(peer, "SORT l STORE get", "SORT l BY get STORE get ALPHA") == [0, 0]
+    assert "GET option of SORT denied" in texts(bench.run(peer, "SORT l STORE get GET *"))[0]

@@ -124,3 +124,10 @@ def test_getkeysandflags_says_what_a_call_does_to_its_key(command: str, words: l
 )
 def test_getkeys_refuses_what_has_no_keys(command: str, refusal: str) -> None:
     assert Caller().text(f"COMMAND GETKEYS {command}") == f"-ERR {refusal}"
+
+
+def test_getkeys_knows_the_keys_of_migrate_although_it_is_refused() -> None:
+    caller = Caller()
+    assert caller.say("COMMAND GETKEYS migrate h 1 k 0 1") == [b"k"]
+    options = [b"AUTH2", b"keys", b"keys", b"KEYS", b"a", b"b"]
+    assert caller.run([b"COMMAND", b"GETKEYS", b"MIGRATE", b"h", b"1", b"", b"0", b"1", *options]) == [b"a", b"b"]

@@ -190,8 +190,6 @@ DEBUG
 DEBUG SLEEP 0
 """.strip().splitlines()
 
-REFUSED = {"migrate", "restore-asking"}
-"""What is refused has no flags that tell of data."""
 READ_HERE = {"pfcount"}
 """Redis's writes what it has counted into the value."""
 OTHER_ARITY_IN_7_0 = {"command|getkeys", "command|getkeysandflags", "zrank", "zrevrank"}
@@ -244,8 +242,6 @@ def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, o
     flags = {*parts_of(real[2])}
     if b"+blocking\r\n" in flags:
         flags.discard(b"+noscript\r\n")  # since 7.2 scripts may call what waits, and it does not wait there
-    if spec.name in REFUSED:
-        return
     assert {*parts_of(ours[2])} == flags
     assert ours[3:6] == real[3:6]
     assert sorted(parts_of(ours[6])) == sorted(parts_of(real[6]))

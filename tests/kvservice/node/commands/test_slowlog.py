@@ -113,6 +113,8 @@ def test_long_arguments_and_long_commands_are_cut_with_what_is_left_out() -> Non
         ("auth user secret", "auth (redacted) (redacted)"),
         ("acl setuser ann >secret", "acl setuser (redacted) (redacted)"),
         ("HELLO 3 AUTH user secret SETNAME a", "HELLO 3 AUTH (redacted) (redacted) SETNAME a"),
+        ("HELLO 3 SETNAME auth AUTH user secret", "HELLO 3 SETNAME auth AUTH (redacted) (redacted)"),
+        ("HELLO 3 AUTH a b AUTH c d", "HELLO 3 AUTH (redacted) (redacted) AUTH (redacted) (redacted)"),
         ("HELLO 3 auth user", "HELLO 3 auth (redacted)"),
         ("CONFIG SET maxmemory 1 RequirePass secret", "CONFIG SET maxmemory 1 RequirePass (redacted)"),
         ("CONFIG GET requirepass", "CONFIG GET requirepass"),
