@@ -25,12 +25,14 @@ import msgspec
 
 from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import CommitTimeout, NewerVersionNeeded, RedanError, RequestError
+from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable
-from kvservice.node.acl.rules import level_of_rules
+from kvservice.node.acl.rules import User
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+from replication.feature_level import NEWEST_LEVEL
 
 KEPT_NAME: Final = "USERS"
 LOOK_SECONDS: Final = 1.0
@@ -162,8 +164,8 @@ class UserFiles:
 
     async def _propose(self, users: Rules, when: bytes) -> None:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
-        if level_of_rules(users.values()) > self._replica.machine.level:
-            raise NewerVersionNeeded("a rule names SENTINEL, which needs every member to run a newer version")
+        if (level := self._replica.machine.level) < NEWEST_LEVEL:
+            await asyncio.to_thread(_check_level, self._replica.table, users, level)
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
         self._replica.client.ask(
             0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait
@@ -253,3 +255,9 @@ async def _replace(path: Path, content: bytes) -> None:
         await file.flush()
         await asyncio.to_thread(os.fsync, file.fileno())
     await aiofiles.os.replace(temporary, path)
+
+
+def _check_level(table: CommandTable, users: Rules, level: int) -> None:
+    """Raise NewerVersionNeeded if a member at this feature level could not parse one of the users."""
+    for rules in users.values():
+        User.read_stored(table, rules).check_level(level)

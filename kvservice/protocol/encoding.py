@@ -28,6 +28,7 @@ from kvservice.protocol.reply import (
     MapReply,
     NullArray,
     PairsReply,
+    PrintedDouble,
     PushReply,
     Reply,
     SetReply,
@@ -139,7 +140,7 @@ def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> 
             out.append(b"+%b\r\n" % reply.text.translate(_LINE_ENDS))
         case bool():
             out.append((b"#t\r\n" if reply else b"#f\r\n") if protocol == 3 else b":%d\r\n" % reply)
-        case Coordinate():
+        case Coordinate() | PrintedDouble():
             text = reply.text
             out.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
         case NullArray():
@@ -173,7 +174,7 @@ def format_double(value: float) -> bytes:
 
     The choice between plain and scientific notation is fpconv's, which is not Python's.
     """
-    if type(value) is Coordinate:
+    if type(value) is Coordinate or type(value) is PrintedDouble:
         return value.text
     if value.is_integer():
         if value and abs(value) <= _INTEGRAL_DOUBLE_MAX:

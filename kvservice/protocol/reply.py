@@ -74,6 +74,15 @@ class Coordinate(float):
         return (b"%.17f" % self).rstrip(b"0").rstrip(b".")
 
 
+class PrintedDouble(float):
+    """A RESP3 double with a given text, for a number that is more exact than a float."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: bytes) -> None:
+        self.text = text
+
+
 class NullArray:
     """RESP2's null array, as EXEC returns if a watched key has changed. Use the singleton ``NULL_ARRAY``."""
 

@@ -4,9 +4,10 @@ Layout: a MessagePack array with one element per reply. nil, boolean, integer, f
 is a bulk string and str a status. Extension types: 1 = status that is not UTF-8, 2 = error, 3 = verbatim string, 4 =
 set, 5 = push, 6 = integer beyond 64 bits in decimal, 7 = map as an array of alternating keys and values, 8 = null
 array, 9 = pairs as a flat array, 10 = the same for a map whose keys may repeat, 11 = coordinate as a hexadecimal float,
-12 = long reply as an array of its type, its cursor and its encoded pieces. An error is an array of bin: its class name,
-the name of its nearest base class in kvservice.errors, RESP prefix, gRPC status, reason and text. A reader that does
-not know the class can therefore still report the error as the writer meant it.
+12 = long reply as an array of its type, its cursor and its encoded pieces, 13 = double as its text (feature level 3).
+An error is an array of bin: its class name, the name of its nearest base class in kvservice.errors, RESP prefix, gRPC
+status, reason and text. A reader that does not know the class can therefore still report the error as the writer meant
+it.
 
 Guarantees: ``decode_replies(encode_replies(replies))`` gives equal replies of the same classes. Any other bytes either
 decode to replies or raise ``RepliesDamaged``. ``PackedPieces`` decode to a ``LongReply`` whose pieces are decoded on
@@ -35,6 +36,7 @@ from kvservice.protocol.reply import (
     MapReply,
     NullArray,
     PairsReply,
+    PrintedDouble,
     PushReply,
     Reply,
     SetReply,
@@ -52,6 +54,7 @@ _INTEGER: Final = 6
 _MAP: Final = 7
 _NULL_ARRAY: Final = 8
 _COORDINATE: Final = 11
+_PRINTED_DOUBLE: Final = 13
 _LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10, PackedPieces: 12}
 
 _TREE: Final = {
@@ -123,8 +126,8 @@ def _pack(reply: Reply) -> Packed:
             return msgspec.msgpack.Ext(_NULL_ARRAY, b"")
         case Verbatim():
             return msgspec.msgpack.Ext(_VERBATIM, reply.text)
-        case Coordinate():
-            return msgspec.msgpack.Ext(_COORDINATE, reply.hex().encode())
+        case Coordinate() | PrintedDouble():
+            return _pack_double(reply)
         case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
             return msgspec.msgpack.Ext(_LISTS[type(reply)], encode_replies(reply))
         case list():
@@ -135,6 +138,12 @@ def _pack(reply: Reply) -> Packed:
             return msgspec.msgpack.Ext(_MAP, encode_replies(list(chain.from_iterable(reply.items()))))
         case _:
             raise TypeError(f"{kind.__name__} is no reply")
+
+
+def _pack_double(number: Coordinate | PrintedDouble) -> Packed:
+    if isinstance(number, Coordinate):
+        return msgspec.msgpack.Ext(_COORDINATE, number.hex().encode())
+    return msgspec.msgpack.Ext(_PRINTED_DOUBLE, number.text)
 
 
 def _pack_status(text: bytes) -> Packed:
@@ -187,6 +196,8 @@ def _extension(code: int, content: memoryview) -> Reply:
             return Coordinate.fromhex(encoded.decode())
         case 12:
             return _unpack_long(encoded)
+        case 13:
+            return PrintedDouble(encoded)
         case _:
             raise RepliesDamaged(f"extension {code} is unknown")
 

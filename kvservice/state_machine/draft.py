@@ -51,7 +51,7 @@ MISSES_MAX: Final = 10_000
 """Subscribers are told of this many missed keys of one draft: a script may look for keys until it is killed."""
 KEEP_VALUES: Final = frozenset({
     "del", "unlink", "set", "setex", "psetex", "setnx", "mset", "msetnx", "getdel", "getset", "expire", "pexpire",
-    "expireat", "pexpireat", "persist",
+    "expireat", "pexpireat", "persist", "msetex", "delex", "delifeq",
 })  # fmt: skip
 """Writes that neither change a value in place nor move it, so that the journal need not copy a large one."""
 ONLY_TABLES: Final = frozenset({"redan.unwatch", "redan.script.keep", "redan.library.keep", "redan.once.answer"})

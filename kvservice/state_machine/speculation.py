@@ -24,6 +24,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import COLLECTIONS, Collection, Stream
+from replication.feature_level import NEWEST_LEVEL
 
 KEYS_MAX: Final = 1000
 """The most keys that a speculation may read. They are all validated in one step when the entry is applied."""
@@ -93,16 +94,25 @@ class _NotingDatabase(_StandIn):
         self._noted.append(lambda context: context.db.closed(key, value, cost_before, changes))
 
 
+class _NewestLevel(_StandIn):
+    """Stands in for the tables at the newest feature level, which cannot change before the entry is applied."""
+
+    __slots__ = ()
+    level = NEWEST_LEVEL
+
+
 class _NotingContext(_StandIn):
     """Stands in for the context."""
 
-    __slots__ = ("_noted", "db", "hits", "thresholds")
+    __slots__ = ("_noted", "db", "hits", "tables", "thresholds")
 
     def __init__(self, context: Context, db: int, noted: list[Change]) -> None:
         self._noted = noted
         self.db = _NotingDatabase(context.databases[db], noted)
         self.thresholds = context.thresholds
         self.hits = 0
+        if context.tables.level == NEWEST_LEVEL:
+            self.tables = _NewestLevel()
 
     def expect(self, elements: int) -> None:
         if elements < LONG_ELEMENTS:

@@ -1,4 +1,4 @@
-"""Argument parsing as in Redis: integers, bit offsets, expiry times, and the options of SET and GETEX.
+"""Argument parsing as in Redis: integers, bit offsets, expiry times, and the options of SET, MSETEX and GETEX.
 
 Guarantees: the error texts are those of Redis 7.2, and options are checked from left to right as in Redis.
 Leaves to the caller: parsing before it changes anything, so that an error leaves the data as it was.
@@ -25,7 +25,11 @@ TOO_LONG: Final = "string exceeds maximum allowed size (proto-max-bulk-len)"
 UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 RELATIVE: Final = (b"EX", b"PX")
 
-SET_WORDS: Final = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL", *UNIT_MS})
+COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
+MSETEX_WORDS: Final = frozenset({b"NX", b"XX", b"KEEPTTL", *UNIT_MS})
+RELEASED_SET_WORDS: Final = MSETEX_WORDS | {b"GET"}
+"""The options of SET below feature level 3."""
+SET_WORDS: Final = RELEASED_SET_WORDS | COMPARISONS
 GETEX_WORDS: Final = frozenset({b"PERSIST", *UNIT_MS})
 
 
@@ -85,15 +89,18 @@ def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int
 
 
 class StringOptions:
-    """The options of a SET or GETEX."""
+    """The options of a SET, MSETEX or GETEX."""
 
-    __slots__ = ("expire_text", "expire_word", "words")
+    __slots__ = ("comparison", "expire_text", "expire_word", "operand", "words")
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
         self.expire_word = b""
         """One of ``UNIT_MS``, or empty."""
         self.expire_text = b""
+        self.comparison = b""
+        """One of ``COMPARISONS``, or empty."""
+        self.operand = b""
 
     def expiry_time(self, now_ms: int, command: str) -> int | None:
         """Return the requested expiry time in ms, or None if there is none. Raise RequestError."""
@@ -105,7 +112,8 @@ class StringOptions:
 def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringOptions:
     """Parse the options from ``args[start]`` on. Raise RequestError for unknown or conflicting options.
 
-    As in Redis, the same expiry option may be given twice, and the last one counts.
+    As in Redis, the same expiry option or comparison may be given twice, and the last one counts. NX or XX may follow a
+    comparison, but not precede it.
     """
     options = StringOptions()
     words = options.words
@@ -121,6 +129,12 @@ def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringO
                 raise RequestError(SYNTAX_ERROR)
             options.expire_word = word
             options.expire_text = args[position]
+            position += 1
+            continue
+        if word in COMPARISONS:
+            if options.comparison not in (b"", word) or b"NX" in words or b"XX" in words or position == len(args):
+                raise RequestError(SYNTAX_ERROR)
+            options.comparison, options.operand = word, args[position]
             position += 1
             continue
         if (word == b"NX" and b"XX" in words) or (word == b"XX" and b"NX" in words):

@@ -39,6 +39,14 @@ class LongDouble(NamedTuple):
     exponent: int
 
 
+LARGEST: Final = LongDouble((1 << MANTISSA_BITS) - 1, EXPONENT_MAX - MANTISSA_BITS)
+
+
+def negated(number: LongDouble) -> LongDouble:
+    """Return the number with the other sign."""
+    return LongDouble(-number.mantissa, number.exponent)
+
+
 def parse(text: bytes) -> LongDouble | None:
     """Parse ``text`` to the nearest representable number, or return None for infinity.
 

@@ -14,7 +14,7 @@ Reference: the Redis command pages of HSCAN, SSCAN and ZSCAN.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.sliced_reads import free, is_long_part, items_of, later, spans
@@ -24,10 +24,13 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection, Set, SortedSet
+from kvservice.structures import Collection, Hash, Set, SortedSet
+from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
 
 Walked = TypeVar("Walked", bound=Collection)
 Placed = TypeVar("Placed", Set, SortedSet)
+
+_NAMES_ONLY: Final[dict[type, bytes]] = {Hash: b"NOVALUES", SortedSet: b"NOSCORES"}
 
 
 def scan_members(
@@ -46,6 +49,8 @@ def scan_members(
     members = read(ctx, args[1], wanted)
     if members is None:
         return [b"0", []]
+    if (word := _NAMES_ONLY.get(wanted)) and word in _option_words(args) and ctx.tables.level >= CORRECTED_LEVEL:
+        args, texts = _without(word, args), _names
     count, pattern, _type_name = options_of(args, 3, has_type=False)
     items = whole(members)
     if items is not None:
@@ -60,6 +65,32 @@ def scan_members(
     )
     reply.cursor = b"%d" % first
     return reply
+
+
+def level_of_scan(args: Args) -> int:
+    """Return the feature level that the options of HSCAN or ZSCAN need."""
+    return OLDEST_LEVEL if _option_words(args).isdisjoint(_NAMES_ONLY.values()) else CORRECTED_LEVEL
+
+
+def _option_words(args: Args) -> set[bytes]:
+    """Return the names of the options up to the first that has no operand, and perhaps further words."""
+    return {*map(bytes.upper, args[3::2])}
+
+
+def _without(word: bytes, args: Args) -> Args:
+    """Return a scan without an option that has no operand. A pattern may be the same word, and stays."""
+    kept, position = [*args[:3]], 3
+    while position < len(args):
+        if args[position].upper() == word:
+            position += 1
+        else:
+            kept += args[position : position + 2]
+            position += 2
+    return kept
+
+
+def _names(items: Sequence[Any]) -> list[Reply]:
+    return [name for name, _value in items]
 
 
 def _matching(items: Sequence[Any], pattern: bytes | None, wanted: type) -> Sequence[Any]:

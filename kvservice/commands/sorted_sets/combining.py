@@ -8,6 +8,7 @@ Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their STORE forms, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import repeat
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
@@ -18,11 +19,13 @@ from kvservice.commands.sorted_sets.encodings import Scored, members_reply, rang
 from kvservice.commands.sorted_sets.scores import score_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.values import compact
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
+from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
 
 Join = Callable[[float, float], float]
 NO_MEMBERS: Final = SortedSet()
@@ -39,13 +42,17 @@ class Source(NamedTuple):
 
     members: Set | SortedSet
     weight: float
+    is_counted: bool = False
+    """Whether every score counts as 1, as in a set (AGGREGATE COUNT)."""
 
     def scored(self) -> Iterator[list[Scored]]:
         """Yield all members with their weighted scores, in pieces."""
-        members, weight = self
+        members, weight, is_counted = self
         for span in spans(0, len(members)):
             if isinstance(members, Set):
                 yield [(member, weight) for member in members.items(*span)]
+            elif is_counted:
+                yield [(member, weight) for member, _score in members.items(*span)]
             elif weight == 1:
                 yield members.items(*span)
             else:
@@ -53,11 +60,13 @@ class Source(NamedTuple):
 
     def scores_of(self, pairs: list[Scored]) -> Sequence[float | None]:
         """Return the weighted score of each member in this source, which may be NaN, or None if it is missing."""
-        members, weight = self
+        members, weight, is_counted = self
         names = [member for member, _score in pairs]
         if isinstance(members, Set):
             return [weight if is_there else None for is_there in members.get_all(names, 0)]
         scores = members.get_all(names, 0)
+        if is_counted:
+            return [None if score is None else weight for score in scores]
         return scores if weight == 1 else [None if score is None else score * weight for score in scores]
 
 
@@ -122,6 +131,7 @@ class Options(NamedTuple):
 
     weights: list[float]
     join: Join = JOINS[b"SUM"]
+    counts: bool = False
     with_scores: bool = False
     limit: int = 0
     """0 means no limit."""
@@ -149,10 +159,10 @@ def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tup
     if end > len(args):
         raise RequestError(SYNTAX_ERROR)
     values = _sources(ctx, args[first + 1 : end], is_read=first == 1)
-    return values, _options(args[end:], words, count)
+    return values, _options(ctx, args[end:], words, count)
 
 
-def _options(texts: Args, words: frozenset[bytes], sources: int) -> Options:
+def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -> Options:
     options = Options([1.0] * sources)
     position = 0
     while position < len(texts):
@@ -171,16 +181,29 @@ def _options(texts: Args, words: frozenset[bytes], sources: int) -> Options:
             options = options._replace(limit=at_least(0, texts[position], "LIMIT can't be negative"))
             position += 1
         else:
-            join = JOINS.get(texts[position].upper())
+            aggregate = texts[position].upper()
+            counts = aggregate == b"COUNT" and ctx.tables.level >= CORRECTED_LEVEL
+            join = JOINS.get(b"SUM" if counts else aggregate)
             if join is None:
                 raise RequestError(SYNTAX_ERROR)
-            options = options._replace(join=join)
+            options = options._replace(join=join, counts=counts)
             position += 1
     return options
 
 
+def _level_of(first: int) -> Callable[[Args], int]:
+    """Return the ``find_level`` of a command whose ``numkeys`` is at position ``first``."""
+
+    def find_level(args: Args) -> int:
+        count = compact(args[first])
+        options = args[first + 1 + count :] if type(count) is int and count > 0 else ()
+        return CORRECTED_LEVEL if b"COUNT" in map(bytes.upper, options) else OLDEST_LEVEL
+
+    return find_level
+
+
 def _pieces(combination: Combination, values: list[Set | SortedSet], options: Options) -> Iterator[list[Scored]]:
-    return combination.pieces([*map(Source, values, options.weights)], options.join)
+    return combination.pieces([*map(Source, values, options.weights, repeat(options.counts))], options.join)
 
 
 def _ordered(pieces: Iterator[list[Scored]], join: Join) -> list[Scored]:
@@ -255,19 +278,20 @@ def _storing(combination: Combination, words: frozenset[bytes], event: bytes) ->
 
 
 _JOINING: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
+_JOINING_SYNTAX: Final = "[WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX | COUNT@8.8.0>]"
 _SCORES: Final = frozenset({b"WITHSCORES"})
 
 command.add(
     _answering(UNION, _JOINING | _SCORES),
-    "zunion numkeys:integer key:0+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>] [WITHSCORES]",
+    f"zunion numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
     "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_UNION, sliced=True,
-    summary="Answers the members of any of some sorted sets.",
+    find_level=_level_of(1), summary="Answers the members of any of some sorted sets.",
 )  # fmt: skip
 command.add(
     _answering(INTERSECTION, _JOINING | _SCORES),
-    "zinter numkeys:integer key:0+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>] [WITHSCORES]",
+    f"zinter numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
     "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_INTERSECTION, sliced=True,
-    summary="Answers the members that some sorted sets share.",
+    find_level=_level_of(1), summary="Answers the members that some sorted sets share.",
 )  # fmt: skip
 command.add(
     _answering(DIFFERENCE, _SCORES), "zdiff numkeys:integer key:0+ [WITHSCORES]", "readonly", keys="RO access",
@@ -295,15 +319,16 @@ def zintercard(ctx: Context, args: Args) -> Reply:
 
 command.add(
     _storing(UNION, _JOINING, b"zunionstore"),
-    "zunionstore destination:0 numkeys:integer key:1+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>]",
+    f"zunionstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
     "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_UNION, makes_collection=True,
-    copies_to=0, summary="Stores the members of any of some sorted sets.",
+    copies_to=0, find_level=_level_of(2), summary="Stores the members of any of some sorted sets.",
 )  # fmt: skip
 command.add(
     _storing(INTERSECTION, _JOINING, b"zinterstore"),
-    "zinterstore destination:0 numkeys:integer key:1+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>]",
+    f"zinterstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
     "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_INTERSECTION,
-    makes_collection=True, copies_to=0, summary="Stores the members that some sorted sets share.",
+    makes_collection=True, copies_to=0, find_level=_level_of(2),
+    summary="Stores the members that some sorted sets share.",
 )  # fmt: skip
 command.add(
     _storing(DIFFERENCE, frozenset(), b"zdiffstore"), "zdiffstore destination:0 numkeys:integer key:1+",

@@ -15,7 +15,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picked
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM
-from kvservice.commands.generic.scan_members import scan_members
+from kvservice.commands.generic.scan_members import level_of_scan, scan_members
 from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, members_reply, range_reply_later
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
@@ -62,8 +62,9 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "zscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
+    "zscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [NOSCORES]", "readonly", keys="RO access",
     since="2.8.0", level=2, complexity="O(N) where N is COUNT", tips="nondeterministic_output", sliced=True,
+    find_level=level_of_scan,
 )  # fmt: skip
 def zscan(ctx: Context, args: Args) -> Reply:
     """Walks the members of a sorted set, some a call."""

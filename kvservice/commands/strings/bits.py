@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, cast
 
-from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
+from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer, level_of_words
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
@@ -21,10 +21,13 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
 
 bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
 """The compiled loops over long strings; None without compiled modules."""
 OPERATIONS: Final = (b"AND", b"OR", b"XOR")
+OF_FIRST_AND_OTHERS: Final = (b"DIFF", b"DIFF1", b"ANDOR")
+"""The operations that combine the first string with the OR of the others."""
 COMBINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 """The most that BITOP reads, counting each string as often as it is named: half a second on a busy machine."""
 BAD_BIT: Final = "bit is not an integer or out of range"
@@ -191,7 +194,8 @@ def check_bitop(args: Args, length_of: Callable[[bytes], int], _bytes_max: int) 
 
 
 @command(
-    "bitop operation destkey:0 key:1+", "write denyoom", keys="OW update, RO access", since="2.6.0", level=1,
+    "bitop operation<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey:0 key:1+", "write denyoom",
+    keys="OW update, RO access", since="2.6.0", level=1, find_level=level_of_words("DIFF DIFF1 ANDOR ONE", 1, 2),
     complexity="O(N) where N is the number of bytes of all strings", check_growth=check_bitop, copies_to=0,
 )  # fmt: skip
 def bitop(ctx: Context, args: Args) -> Reply:
@@ -200,8 +204,11 @@ def bitop(ctx: Context, args: Args) -> Reply:
     Shorter strings are padded with zero bytes. The reply is the length of the result.
     """
     operation = args[1].upper()
-    if operation not in (b"AND", b"OR", b"XOR", b"NOT"):
+    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= CORRECTED_LEVEL
+    if not is_newer and operation not in (*OPERATIONS, b"NOT"):
         raise RequestError(SYNTAX_ERROR)
+    if operation in OF_FIRST_AND_OTHERS and len(args) < 5:
+        raise RequestError(f"BITOP {operation.decode()} must be called with at least two source keys.")
     if operation == b"NOT" and len(args) != 4:
         raise RequestError("BITOP NOT must be called with a single source key.")
     sources = [raw_of(read_string(ctx, key)) for key in args[3:]]
@@ -220,6 +227,14 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
 
     With little-endian integers, shorter strings need no padding.
     """
+    if operation in OF_FIRST_AND_OTHERS:
+        first, others = sources[0], combined(b"OR", sources[1:], size)
+        shared = combined(b"AND", [first, others], size)
+        if operation == b"ANDOR":
+            return shared
+        return combined(b"XOR", [shared, first if operation == b"DIFF" else others], size)
+    if operation == b"ONE":
+        return _set_in_one(sources, size)
     if operation == b"NOT" and bits_compiled is not None:
         operation, sources = b"XOR", [bytearray(b"\xff") * size, sources[0]]
     if operation == b"NOT":
@@ -243,4 +258,20 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
             else:
                 total ^= number
         result[position:stop] = total.to_bytes(stop - position, "little")
+    return result
+
+
+def _set_in_one(sources: list[bytes | bytearray], size: int) -> bytearray:
+    """Return the bits that are set in exactly one string."""
+    result = bytearray(size)
+    for position in range(0, size, PIECE_BYTES):
+        stop = min(position + PIECE_BYTES, size)
+        seen = repeated = 0
+        # A short string costs only its own length, however long the others are.
+        sources = sorted([source for source in sources if len(source) > position], key=len)
+        for source in sources:
+            number = int.from_bytes(source[position:stop], "little")
+            repeated |= seen & number
+            seen |= number
+        result[position:stop] = (seen ^ repeated).to_bytes(stop - position, "little")
     return result

@@ -1,26 +1,33 @@
 """String commands: whole values, ranges, and several keys at once.
 
 Guarantees: errors are raised before anything changed. GET and SET without options are hot and do only what they must.
-Reference: the Redis command pages of the string group. Counters are in ``counters``, LCS in ``lcs``.
+Reference: the Redis command pages of the string group. Counters are in ``counters``, LCS in ``lcs``, and the
+comparisons of SET in ``conditions``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvservice.commands.base.arguments import (
+    COMPARISONS,
     GETEX_WORDS,
+    MSETEX_WORDS,
+    RELEASED_SET_WORDS,
     SET_WORDS,
+    UNIT_MS,
     check_length,
     expiry_of_option,
     integer,
+    level_of_words,
     string_options,
 )
 from kvservice.commands.base.declare import OF_KEYS, CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import SharedTexts, current_string, raw_of, read_string, writable
 from kvservice.commands.generic.many_keys import ManyKeys
+from kvservice.commands.strings.conditions import holds
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import EXPIRED, GENERIC, STRING
@@ -30,10 +37,12 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None without compiled modules."""
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
+_BAD_NUMKEYS: Final = "invalid numkeys value"
 
 command = CommandGroup("string")
 
@@ -55,15 +64,26 @@ def get(ctx: Context, args: Args) -> Reply:
 
 
 def _set_key_access(args: Args) -> str:
-    """SET reads the old value only with the GET option."""
-    return "RW access update" if b"GET" in {arg.upper() for arg in args[2:]} else "OW update"
+    """SET returns the old value only with the option GET. As in Redis, comparing with it needs no read permission."""
+    flags = "OW update"
+    words = map(bytes.upper, args[3:])
+    for word in words:
+        if word == b"GET":
+            return "RW access update"
+        if word in COMPARISONS:
+            flags = "RW update"
+        if word in COMPARISONS or word in UNIT_MS:
+            next(words, None)
+    return flags
 
 
 @command(
-    "set key:0 value [condition<NX | XX>@2.6.12] [GET@6.2.0] [expiration<EX=seconds:integer@2.6.12 | "
-    "PX=milliseconds:integer@2.6.12 | EXAT=unix-time-seconds:unix-time@6.2.0 | "
+    "set key:0 value [condition<NX | XX | IFEQ=ifeq-value@8.4.0 | IFNE=ifne-value@8.4.0 | "
+    "IFDEQ=ifdeq-digest:integer@8.4.0 | IFDNE=ifdne-digest:integer@8.4.0>@2.6.12] [GET@6.2.0] "
+    "[expiration<EX=seconds:integer@2.6.12 | PX=milliseconds:integer@2.6.12 | EXAT=unix-time-seconds:unix-time@6.2.0 | "
     "PXAT=unix-time-milliseconds:unix-time@6.2.0 | KEEPTTL@6.0.0>]", "write denyoom",
     keys="RW access update variable_flags", since="1.0.0", level=1, quick=True, key_access_of=_set_key_access,
+    find_level=level_of_words("IFEQ IFNE IFDEQ IFDNE", 3),
 )  # fmt: skip
 def set_(ctx: Context, args: Args) -> Reply:
     """Stores a string, with a condition or deadline if asked."""
@@ -82,7 +102,7 @@ def _store(ctx: Context, key: bytes, text: bytes) -> None:
 def set_with_options(ctx: Context, args: Args) -> Reply:
     """Store a string if its condition holds, with an expiry time, and return the old value if GET was given."""
     key = args[1]
-    options = string_options(args, 3, SET_WORDS)
+    options = string_options(args, 3, SET_WORDS if ctx.tables.level >= CORRECTED_LEVEL else RELEASED_SET_WORDS)
     expiry_ms = options.expiry_time(ctx.clock.now_ms, "set")
     words = options.words
     reply: Reply = OK
@@ -94,6 +114,8 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
         exists = ctx.db.get(key) is not None
         if exists if b"NX" in words else not exists:
             return refused
+    if options.comparison and not holds(options.comparison, options.operand, current_string(ctx, key)):
+        return refused
     if b"KEEPTTL" in words:
         ctx.db.put(key, compact(args[2]))
         if ctx.on_event is not None:
@@ -103,14 +125,18 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
     return reply
 
 
-def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> None:
-    """Store a value that lives until ``expiry_ms``, or for ever if that is None."""
+def _store_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> None:
     if expiry_ms is None:
         ctx.db.set(key, value)
     elif expiry_ms > ctx.clock.now_ms:
         ctx.db.set_until(key, value, expiry_ms)
     else:
         ctx.db.delete(key)
+
+
+def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> None:
+    """Store a value that lives until ``expiry_ms``, or for ever if that is None."""
+    _store_until(ctx, key, value, expiry_ms)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", key)
         if expiry_ms is not None:
@@ -271,6 +297,51 @@ def msetnx(ctx: Context, args: Args) -> Reply:
     if any(ctx.db.get(args[position]) is not None for position in each(positions)):
         return 0
     _set_pairs(ctx, args)
+    return 1
+
+
+def _keys_of_msetex(args: Args) -> Sequence[bytes]:
+    """Return the keys of an MSETEX; none if ``numkeys`` is invalid."""
+    count = compact(args[1])
+    return args[2 : 2 + 2 * count : 2] if type(count) is int and 0 < 2 * count < len(args) else ()
+
+
+@command(
+    "msetex numkeys:integer data(key:0 value)+ [condition<NX | XX>] [expiration<EX=seconds:integer | "
+    "PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | PXAT=unix-time-milliseconds:unix-time | KEEPTTL>]",
+    "write denyoom", keys="OW update", since="8.4.0", level=3, complexity=OF_KEYS, find_keys=_keys_of_msetex,
+    tips="request_policy:multi_shard response_policy:all_succeeded",
+)  # fmt: skip
+def msetex(ctx: Context, args: Args) -> Reply:
+    """Stores several strings with one condition and expiry time."""
+    count = integer(args[1], _BAD_NUMKEYS)
+    if not 0 < count < 1 << 31:
+        raise RequestError(_BAD_NUMKEYS)
+    end = 2 + 2 * count
+    if end > len(args):
+        raise RequestError("wrong number of key-value pairs")
+    options = string_options(args, end, MSETEX_WORDS)
+    db, now_ms, positions = ctx.db, ctx.clock.now_ms, range(2, end, 2)
+    expiry_ms = options.expiry_time(now_ms, "msetex")
+    must_exist = b"XX" in options.words
+    if (must_exist or b"NX" in options.words) and any(
+        (db.get(args[position]) is not None) != must_exist for position in each(positions)
+    ):
+        return 0
+    keeps_ttl = b"KEEPTTL" in options.words
+    for position in each(positions):
+        key, value = args[position], compact(args[position + 1])
+        if keeps_ttl:
+            db.put(key, value)
+        else:
+            _store_until(ctx, key, value, expiry_ms)
+        if ctx.on_event is not None:
+            # Unlike for SET, Redis sends ``expire`` first.
+            if expiry_ms is not None:
+                ctx.on_event(GENERIC, b"expire", key)
+            ctx.on_event(STRING, b"set", key)
+            if expiry_ms is not None and expiry_ms <= now_ms:
+                ctx.on_event(EXPIRED, b"expired", key)
     return 1
 
 

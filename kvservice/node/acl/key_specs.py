@@ -43,7 +43,9 @@ def key_specifications(spec: CommandSpec) -> list[Reply]:
         found.append(_range(texts[0], keys.first, 0, keys.step))
         found.append(_range(texts[1], keys.first + 1, rest, keys.step))
     if spec.key_count_at:
-        key_spec: Reply = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
+        # The argument after ``numkeys`` is a key, or a block of a key and its value.
+        counted = spec.arguments[spec.key_count_at - spec.name.count("|")]
+        key_spec: Reply = {b"keynumidx": 0, b"firstkey": 1, b"keystep": len(counted.parts) or 1}
         found.append(_specification(texts[-1], _at_index(spec.key_count_at), _search(b"keynum", key_spec)))
     for more in spec.more_keys:
         if isinstance(more, KeysAfter):

@@ -12,15 +12,15 @@ Reference: the Redis documentation of ACL; redis/src/acl.c, ACLSetSelector and A
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final
 
-from kvservice.errors import RequestError
+from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.table import CommandSpec, CommandTable
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
+from replication.feature_level import OLDEST_LEVEL
 
 READ: Final = 1
 WRITE: Final = 2
@@ -31,8 +31,6 @@ CATEGORIES: Final = (
     "pubsub", "admin", "fast", "slow", "blocking", "dangerous", "connection", "transaction", "scripting",
 )  # fmt: skip
 """In the order of ACL CAT."""
-
-_NAMES_SENTINEL: Final = re.compile(rb"(^|[ (])[+-]sentinel($|[ |)])", re.IGNORECASE)
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
 SYNTAX: Final = "Syntax error"
@@ -181,6 +179,13 @@ class Selector:
         self._commands = [rule for rule in self._commands if rule[1:] != name and not rule[1:].startswith(f"{name}|")]
         self._commands.append(f"{'+' if is_allowed else '-'}{name}")
 
+    @property
+    def level(self) -> int:
+        """The highest feature level of the commands and subcommands that the rules name. Categories need none."""
+        names = [rule[1:].encode("latin-1") for rule in self._commands]
+        specs = [self._table.named(part) for name in names for part in (name, name.partition(b"|")[0])]
+        return max([spec.level for spec in specs if spec is not None], default=OLDEST_LEVEL)
+
     # -- showing ------------------------------------------------------------------------------------------------------
 
     @property
@@ -230,11 +235,6 @@ _SIMPLE: Final[dict[bytes, Callable[[Selector], None]]] = {
     b"-@all": lambda selector: selector._let_commands(False),
 }
 _TAKING_AWAY: Final = (b"off", b"reset", b"resetpass", b"resetkeys", b"resetchannels", b"nocommands")
-
-
-def level_of_rules(rules: Iterable[bytes]) -> int:
-    """Return the feature level that rules need: an older node cannot read a rule for a command that it lacks."""
-    return CORRECTED_LEVEL if any(map(_NAMES_SENTINEL.search, rules)) else OLDEST_LEVEL
 
 
 def names_first_argument(table: CommandTable, rule: bytes) -> bool:
@@ -360,6 +360,11 @@ class User:
         first, *others = [selector.text() for selector in self.selectors]
         digests = [b"#" + digest for digest in self.passwords]
         return b" ".join([*self.flags, *digests, first, *(b"(%b)" % text for text in others)])
+
+    def check_level(self, level: int) -> None:
+        """Raise NewerVersionNeeded if a member at this feature level could not parse the rules."""
+        if any(selector.level > level for selector in self.selectors):
+            raise NewerVersionNeeded("a command in a rule needs every member of the cluster to run a newer version")
 
     @property
     def is_unlimited(self) -> bool:

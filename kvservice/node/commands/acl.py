@@ -18,9 +18,9 @@ from typing import Final
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.users import USER
-from kvservice.errors import Overloaded, RequestError
+from kvservice.errors import Overloaded, RedanError, RequestError
 from kvservice.node.acl.checks import denial
-from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined, level_of_rules
+from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
@@ -84,7 +84,7 @@ class Change:
         self.pending = Pending()
 
     def begin(self) -> Pending:
-        """Start the change; the reply is 1, or 0 if there was no user to delete. Raise RequestError."""
+        """Start the change; the reply is 1, or 0 if there was no user to delete. Raise RedanError."""
         rights = self._rights
         if rights.expected:
             # The users of the aclfile are on their way into the log, and would undo the change.
@@ -99,6 +99,7 @@ class Change:
         else:
             user = rights.edited(self._name)
             self._change(user)
+            user.check_level(self._call.node.machine.level)
             try:
                 self._wanted = user.stored_text()
             except BadRule as bad:
@@ -139,7 +140,7 @@ class Change:
             return
         try:
             self.begin()
-        except RequestError as error:
+        except RedanError as error:
             self._end(ErrorReply(error))
 
     def _give_up(self) -> None:
@@ -291,10 +292,7 @@ def save(call: ServerCall, _args: Args) -> Reply | Pending:
     return OK if call.node.rights.file is None else call.node.rights.file.save()
 
 
-@command(
-    "acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0",
-    find_level=lambda args: level_of_rules(args[3:]),
-)  # fmt: skip
+@command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0")
 def setuser(call: ServerCall, args: Args) -> Reply | Pending:
     """Makes a user, or changes one."""
     name = bytes(args[2])

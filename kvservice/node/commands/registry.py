@@ -42,7 +42,7 @@ from kvservice.commands.sets import combined, sets
 from kvservice.commands.sorted_sets import blocking as waiting_sorted_sets
 from kvservice.commands.sorted_sets import combining, members, popping, sampling, selecting
 from kvservice.commands.streams import entries, groups, information, pending, ranges, reading, reading_groups
-from kvservice.commands.strings import bitfield, bits, counters, lcs, strings
+from kvservice.commands.strings import bitfield, bits, conditions, counters, increx, lcs, strings
 from kvservice.node.commands import (
     acl,
     client,
@@ -69,7 +69,7 @@ DATA_MODULES: Final = (
     strings, counters, lcs, bits, bitfield, hashes, sets, combined, push_pop, positions, members, selecting, popping,
     combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information, geo_places, searching,
     hyperloglog, waiting_lists, waiting_sorted_sets, keys, expire, scan, sort, dump, objects, scripts, functions,
-    pubsub,
+    pubsub, conditions, increx,
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from kvservice.commands.base.arguments import level_of_words
+from kvservice.errors import NewerVersionNeeded
+from kvservice.node.acl.rules import User
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK
 from kvservice.protocol.table import ONE_KEY, CommandSpec, flags
+from kvservice.state_machine.tables.registry import FeatureLevel
 from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
 from tests.kvservice.fake_node import Bench, texts
 
+RELEASED = (Path(__file__).parents[2] / "released" / "b11048f" / "commands.txt").read_text().split()
 TOO_NEW = "needs every member of the cluster to run a newer version"
 
 
@@ -42,3 +49,56 @@ def test_a_newer_command_or_option_is_refused_until_the_level_is_reached(bench: 
 
 def test_a_key_with_the_name_of_a_new_option_is_not_refused(bench: Bench) -> None:
     assert run(bench, "OLDER NEW old") == [OK]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET s w IFEQ v",
+        "SET s w EX 9 ifdne 0123456789abcdef",
+        "BITOP DIFF d s s",
+        "BITOP one d s",
+        "ZUNION 1 z AGGREGATE COUNT",
+        "ZINTER 1 z WEIGHTS 2 AGGREGATE count",
+        "ZUNIONSTORE d 1 z AGGREGATE COUNT",
+        "ZINTERSTORE d 1 z AGGREGATE COUNT",
+        "ZSCAN z 0 MATCH * NOSCORES",
+    ],
+)
+def test_a_new_option_that_an_older_member_lets_through_is_the_syntax_error_of_the_release(line: str) -> None:
+    bench = Bench()
+    level = bench.machine.tables.of(FeatureLevel)
+    level.raise_to(2)
+    run(bench, "SET s v", "ZADD z 1 a", "HSET h f v")
+    assert texts(run(bench, line)) == ["ERR syntax error"]
+    bench.machine.reported_level = 2
+    assert TOO_NEW in str(texts(run(bench, line)))
+    level.raise_to(3)
+    assert "ERR" not in str(texts(run(bench, line)))
+
+
+@pytest.mark.parametrize(
+    "line", ["SET ifeq ifeq", "BITOP OR one diff", "ZUNION 2 aggregate count", "ZSCAN noscores 0 MATCH noscores"]
+)
+def test_a_call_that_the_release_accepts_is_not_refused(bench: Bench, line: str) -> None:
+    assert "ERR" not in str(texts(run(bench, line)))
+
+
+def test_an_acl_rule_needs_level_3_exactly_if_the_release_lacks_its_command() -> None:
+    def is_refused(rule: str) -> bool:
+        try:
+            User.read(TABLE, rule.encode()).check_level(2)
+        except NewerVersionNeeded:
+            return True
+        return False
+
+    names = [spec.name for spec in TABLE.with_subcommands()]
+    for form in ("+{}", "+@all -{}", "(~* +{})"):
+        assert [name for name in names if is_refused(form.format(name.upper())) == (name in RELEASED)] == []
+    assert is_refused("+digest|key")
+    assert not is_refused("~+digest +@string +select|digest")
+
+
+def test_acl_setuser_with_a_newer_command_changes_nothing_until_the_level_is_reached(bench: Bench) -> None:
+    assert "newer version" in str(texts(run(bench, "ACL SETUSER app on +delex")))
+    assert bench.payloads() == []

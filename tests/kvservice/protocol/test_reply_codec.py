@@ -19,6 +19,7 @@ from kvservice.protocol.reply import (
     MapReply,
     NullArray,
     PairsReply,
+    PrintedDouble,
     PushReply,
     Reply,
     SetReply,
@@ -38,6 +39,7 @@ scalars: st.SearchStrategy[Reply] = (
     | st.integers()
     | st.floats(allow_nan=False)
     | st.floats(allow_nan=False).map(Coordinate)
+    | st.integers().map(lambda number: PrintedDouble(b"%d.1" % number))
     | st.booleans()
     | st.none()
     | st.just(NULL_ARRAY)
@@ -66,7 +68,7 @@ def same(left: Reply, right: Reply) -> bool:
         return False
     if isinstance(left, ErrorReply) and isinstance(right, ErrorReply):
         return (type(left.cause), left.cause.text, left.text) == (type(right.cause), right.cause.text, right.text)
-    if isinstance(left, Verbatim) and isinstance(right, Verbatim):
+    if isinstance(left, (Verbatim, PrintedDouble)):
         return left.text == right.text
     if isinstance(left, dict) and isinstance(right, dict):
         return all(same(one, other) and same(left[one], right[other]) for one, other in zip(left, right, strict=True))
@@ -99,6 +101,7 @@ def test_every_class_of_replies_is_carried() -> None:
         if isinstance(kind, type) and kind.__module__ == reply_module.__name__
     }
     carried = {Status, ErrorReply, Verbatim, NullArray, SetReply, PairsReply, MapReply, PushReply, Coordinate}
+    carried.add(PrintedDouble)
     assert classes - carried == {
         reply_module.Pending,
         reply_module.Several,

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import pickle
+from random import Random
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from kvservice.commands.strings import bitfield, bits, counters, lcs, strings
+from kvservice.commands.strings import bitfield, bits, conditions, counters, increx, lcs, strings
 from kvservice.errors import WrongType
 from kvservice.keyspace.database import Database, TimestampNeeded
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.harness.inprocess import InProcess
+from tests.kvservice.commands.newer import compare_and_set_calls
+from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, BITS, STRINGS, conversations
 
-FAMILIES = (strings, counters, lcs, bits, bitfield)
+FAMILIES = (strings, counters, lcs, bits, bitfield, conditions, increx)
 ROWS = {spec.name: spec for family in FAMILIES for spec in family.command.specs.values()}
 
 CALLS = {
@@ -26,9 +29,14 @@ CALLS = {
     "substr": "SUBSTR k 0 1", "setrange": "SETRANGE k 0 x", "incr": "INCR k", "decr": "DECR k", "incrby": "INCRBY k 1",
     "decrby": "DECRBY k 1", "incrbyfloat": "INCRBYFLOAT k 1", "lcs": "LCS k k", "setbit": "SETBIT k 0 1",
     "getbit": "GETBIT k 0", "bitcount": "BITCOUNT k 0 -1", "bitpos": "BITPOS k 1 0", "bitop": "BITOP AND to k",
-    "bitfield": "BITFIELD k SET u8 0 1", "bitfield_ro": "BITFIELD_RO k GET u8 0",
+    "bitfield": "BITFIELD k SET u8 0 1", "bitfield_ro": "BITFIELD_RO k GET u8 0", "msetex": "MSETEX 1 k 1",
+    "delex": "DELEX k IFEQ 1", "delifeq": "DELIFEQ k 1", "digest": "DIGEST k", "increx": "INCREX k",
 }  # fmt: skip
-IGNORE_THE_TYPE = {"set", "setnx", "setex", "psetex", "mget", "mset", "msetnx"}
+IGNORE_THE_TYPE = {"set", "setnx", "setex", "psetex", "mget", "mset", "msetnx", "msetex"}
+REFUSALS = {
+    "lcs": "The specified keys must contain string values",
+    "delex": "Key should be of string type if conditions are specified",
+}
 QUICK = settings(max_examples=100, suppress_health_check=list(HealthCheck))
 
 
@@ -45,7 +53,7 @@ def image(ours: InProcess) -> bytes:
 
 
 def test_every_command_of_these_families_is_tried() -> None:
-    assert set(CALLS) == set(ROWS) == {**STRINGS, **BITS}.keys()
+    assert set(CALLS) == set(ROWS) == {**STRINGS, **BITS}.keys() | (NEWER.keys() & ROWS.keys())
 
 
 @pytest.mark.parametrize("name", sorted(CALLS.keys() - IGNORE_THE_TYPE))
@@ -53,15 +61,14 @@ def test_a_value_of_another_type_is_refused_and_left_alone(ours: InProcess, name
     ours.say("HSET k field value")
     value = ours.context.db.get(b"k")
     reply = ours.say(CALLS[name])
-    expected = "The specified keys must contain string values" if name == "lcs" else WrongType.default_text
     assert isinstance(reply, ErrorReply)
-    assert reply.cause.text == expected
+    assert reply.cause.text == REFUSALS.get(name, WrongType.default_text)
     assert ours.context.db.get(b"k") is value
     assert ours.context.db.key_count == 1
 
 
 def test_storing_replaces_a_value_of_another_type(ours: InProcess) -> None:
-    for name in ("set", "setex", "psetex", "mset"):
+    for name in ("set", "setex", "psetex", "mset", "msetex"):
         ours.say("HSET k field value")
         ours.say(CALLS[name])
         assert ours.say("GET k") == b"1"
@@ -97,6 +104,18 @@ def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> Non
     ours.send(conversation)
     for db in ours.databases:
         assert db.bytes_used == recounted(db)
+
+
+@pytest.mark.parametrize("name", ["set", "delex", "delifeq", "msetex", "increx"])
+def test_a_conditional_write_is_accounted_for_and_changes_nothing_if_it_fails(ours: InProcess, name: str) -> None:
+    chance = Random(name)
+    for _ in range(40):
+        ours.run(*compare_and_set_calls.STORE(chance))
+        before, command = image(ours), [name.encode(), *NEWER[name](chance)]
+        reply = ours.run(*command)
+        if isinstance(reply, ErrorReply) or reply == 0:
+            assert image(ours) == before, command
+    assert ours.context.db.bytes_used == recounted(ours.context.db)
 
 
 def recounted(db: Database) -> int:

@@ -57,7 +57,7 @@ def test_docs_of_named_commands_leave_out_unknown_ones() -> None:
 @pytest.mark.parametrize(
     ("line", "names"),
     [
-        ("COMMAND LIST FILTERBY PATTERN mset*", ["mset", "msetnx"]),
+        ("COMMAND LIST FILTERBY PATTERN mset*", ["mset", "msetex", "msetnx"]),
         ("COMMAND LIST FILTERBY PATTERN config|re*", ["config|resetstat", "config|rewrite"]),
         ("COMMAND LIST FILTERBY MODULE any", []),
         ("COMMAND LIST FILTERBY ACLCAT nonsense", []),
@@ -90,6 +90,7 @@ def test_list_without_a_filter_names_subcommands_too() -> None:
         ("object encoding a", [b"a"]),
         ("memory usage a", [b"a"]),
         ("copy a b replace", [b"a", b"b"]),
+        ("msetex 2 a 1 b 2 ex 10", [b"a", b"b"]),
     ],
 )
 def test_getkeys_finds_the_keys_of_a_command(command: str, keys: list[bytes]) -> None:
@@ -101,6 +102,11 @@ def test_getkeys_finds_the_keys_of_a_command(command: str, keys: list[bytes]) ->
     [
         ("set k v", ["OW", "update"]),
         ("set k v ex 10 get", ["RW", "access", "update"]),
+        ("set k get", ["OW", "update"]),
+        ("set k v ifeq get", ["RW", "update"]),
+        ("set k v ifeq ex get", ["RW", "access", "update"]),
+        ("delex k", ["RM", "delete"]),
+        ("delex k ifdne 0", ["RW", "delete"]),
         ("bitfield k get u8 0", ["RO", "access"]),
         ("bitfield k get u8 0 incrby u8 0 1", ["RW", "access", "update"]),
         ("strlen k", ["RO"]),

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.node.commands.registry import TABLE
 from kvservice.node.components import Sighting
 from kvservice.node.master_switches import MasterSwitches
 from kvservice.protocol.reply import NULL_ARRAY, Pending
-from kvservice.protocol.table import leaf
 from kvservice.settings.config import Config
 from tests.kvservice.node.commands.test_cluster import FOLLOWER, LEADER, follower, leader
 
@@ -102,12 +100,3 @@ def test_a_switch_is_published_once_with_the_addresses_that_each_kind_of_client_
         (b"+switch-master", b"mymaster 127.0.0.1 7001 node2.example 7002", False),
         (b"+switch-master", b"mymaster a 1 b 2", True),
     ]
-
-
-@pytest.mark.parametrize(
-    ("rule", "level"),
-    [("+sentinel", 3), ("-SENTINEL|masters", 3), ("(~a +sentinel)", 3), ("~+sentinel", 1), (">sentinel", 1)],
-)
-def test_a_rule_that_names_sentinel_waits_until_every_node_can_read_it(rule, level):
-    args = [b"ACL", b"SETUSER", b"app", b"on", rule.encode()]
-    assert leaf(TABLE.find(b"ACL"), args).find_level(args) == level

@@ -1,0 +1,90 @@
+"""Compare-and-set: the conditions IFEQ, IFNE, IFDEQ and IFDNE, and the commands DELEX, DELIFEQ and DIGEST.
+
+A digest is the 64-bit XXH3 hash of a string, in hexadecimal. It lets a client compare a long value without sending it.
+Reference: the Redis command pages of SET, DELEX and DIGEST; the Valkey command page of DELIFEQ.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from xxhash import xxh3_64_hexdigest
+
+from kvservice.commands.base.arguments import COMPARISONS
+from kvservice.commands.base.collections import dropped
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.lookup import current_string, raw_of, read_string
+from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.values import StringValue
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
+
+DIGEST_LENGTH: Final = 16
+_OF_STRING: Final = "O(N) where N is the length of the string"
+
+command = CommandGroup("string")
+
+
+def holds(comparison: bytes, operand: bytes, value: StringValue | None) -> bool:
+    """Return whether one of ``COMPARISONS`` holds. A missing key differs from everything. Raise RequestError."""
+    if value is None:
+        is_equal = False
+    elif comparison in (b"IFEQ", b"IFNE"):
+        is_equal = raw_of(value) == operand
+    elif len(operand) != DIGEST_LENGTH:
+        raise RequestError(f"must be exactly {DIGEST_LENGTH} hexadecimal characters")
+    else:
+        is_equal = _digest_of(value) == operand.lower()
+    return is_equal == (comparison in (b"IFEQ", b"IFDEQ"))
+
+
+def _digest_of(value: StringValue) -> bytes:
+    return xxh3_64_hexdigest(raw_of(value)).encode()
+
+
+@command("digest key:0", "readonly fast", keys="RO access", since="8.4.0", level=3, complexity=_OF_STRING)
+def digest(ctx: Context, args: Args) -> Reply:
+    """Returns the XXH3 hash of a string."""
+    value = read_string(ctx, args[1])
+    return None if value is None else _digest_of(value)
+
+
+def _delex_key_access(args: Args) -> str:
+    return "RM delete" if COMPARISONS.isdisjoint(map(bytes.upper, args[2:])) else "RW delete"
+
+
+@command(
+    "delex key:0 [condition<IFEQ=ifeq-value | IFNE=ifne-value | IFDEQ=ifdeq-digest:integer | "
+    "IFDNE=ifdne-digest:integer>]", "write fast", keys="RW delete variable_flags", since="8.4.0", level=3,
+    key_access_of=_delex_key_access,
+)  # fmt: skip
+def delex(ctx: Context, args: Args) -> Reply:
+    """Removes a key, if asked only if its string or digest matches."""
+    key = args[1]
+    if len(args) == 2:
+        return _delete_if(ctx, key, ctx.db.get(key) is not None)
+    if len(args) != 4:
+        raise RequestError("wrong number of arguments for 'delex' command")
+    try:
+        value = read_string(ctx, key)
+    except WrongType:
+        raise RequestError("Key should be of string type if conditions are specified") from None
+    if value is None:
+        return 0
+    comparison = args[2].upper()
+    if comparison not in COMPARISONS:
+        raise RequestError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+    return _delete_if(ctx, key, holds(comparison, args[3], value))
+
+
+@command("delifeq key:0 value", "write fast", keys="RM delete", since="9.0.0", level=3)
+def delifeq(ctx: Context, args: Args) -> Reply:
+    """Removes a key if it holds a given string."""
+    return _delete_if(ctx, args[1], holds(b"IFEQ", args[2], current_string(ctx, args[1])))
+
+
+def _delete_if(ctx: Context, key: bytes, is_wanted: bool) -> int:
+    if is_wanted:
+        dropped(ctx, key)
+    return int(is_wanted)
