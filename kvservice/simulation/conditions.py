@@ -30,6 +30,8 @@ class Conditions(NamedTuple):
     In field order, they use: reads only, MULTI, scripts, BLPOP, pub/sub, a consumer group, the change feed, locks, key
     ranges, mixed pipelines, and BLPOP under all faults.
     """
+    swappers: int = 0
+    """The number of clients that take a lock by compare-and-set."""
     evicts: bool = False
     """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)

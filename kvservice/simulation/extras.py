@@ -19,6 +19,7 @@ from kvservice.simulation.messages import messaging_clients
 from kvservice.simulation.mixers import mixing_clients
 from kvservice.simulation.queues import check_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
+from kvservice.simulation.swappers import swapping_clients
 from kvservice.simulation.watchers import watching_clients
 from kvservice.state_machine.machine import Machine
 
@@ -28,6 +29,9 @@ LOCKERS_AT: Final = 7
 LOCKERS: Final = 4
 RANGERS_AT: Final = 4
 RANGERS: Final = 3
+SWAPPERS_AT: Final = frozenset({64, 76, 88, 96})
+"""Of ``seed % 100``; none of these runs has maxmemory."""
+SWAPPERS: Final = 3
 MIXERS_AT: Final = frozenset({1, 3, 5, 7, 9})
 MIXERS: Final = 3
 EVICTION_AT: Final = frozenset({3, 9})
@@ -52,6 +56,7 @@ def extra_clients(
     of_run = (seed, clock, ledger, servers, pause_us)
     has_lockers = conditions == ANY and seed % SEEDS == LOCKERS_AT
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
+    has_swappers = conditions == ANY and seed % 100 in SWAPPERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
     has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
     return [
@@ -61,6 +66,7 @@ def extra_clients(
         *watching_clients(conditions.watchers, *of_run),
         *locking_clients(LOCKERS if has_lockers else conditions.lockers, *of_run),
         *range_clients(RANGERS if has_rangers else conditions.rangers, *of_run),
+        *swapping_clients(SWAPPERS if has_swappers else conditions.swappers, *of_run),
         *mixing_clients(MIXERS if has_mixers else conditions.mixers, evicts(conditions, seed), *of_run),
         *working_clients(WORKERS if has_workers else conditions.workers, *of_run),
     ]

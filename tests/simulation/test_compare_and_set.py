@@ -1,0 +1,30 @@
+"""A lock made of SET NX, IFEQ and DELEX has one holder through failovers, restarts and an upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.strings import conditions, strings
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.report import simulate
+from kvservice.simulation.swappers import RULE, Swapper
+from kvservice.simulation.world import World
+
+SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, swappers=4)
+
+
+@pytest.mark.parametrize("first_level", [None, 2])
+def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
+    world = World(1, SWAPPING._replace(first_level=first_level))
+    world.run(30.0)
+    known = next(client.known for client in world.clients if isinstance(client, Swapper))
+    assert known.handovers > 5
+    assert known.count > 0
+
+
+@pytest.mark.parametrize("module", [strings, conditions], ids=["SET", "DELEX"])
+def test_a_comparison_that_always_holds_is_found(module: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "holds", lambda _comparison, _operand, value: value is not None)
+    failure = simulate(1, 15.0, SWAPPING).failure
+    assert failure is not None
+    assert failure.reason.startswith(RULE)
