@@ -29,6 +29,7 @@ from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
+from kvservice.dispatch.leader.expired_fields import FieldExpiry
 from kvservice.dispatch.leader.expired_keys import ActiveExpiry
 from kvservice.dispatch.leader.expired_leases import LeaseExpiry
 from kvservice.dispatch.pauses import Pauses
@@ -118,6 +119,9 @@ class Replica:
         self.this_node.count_blocking_keys = self.blocked.key_counts
         self.lock_calls = LockCalls(runner, status, ids, timers, client)
         self.active_expiry = ActiveExpiry(machine, status, timers, client)
+        self.field_expiry = FieldExpiry(
+            machine, status, timers, client, lambda: stats.is_expiring_actively and not self.pauses.is_paused
+        )
         LeaseExpiry(machine, status, timers, client)
         self._config_changed(frozenset())
 

@@ -15,6 +15,7 @@ from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, 
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 cdef Py_ssize_t LARGE_BYTES = database.LARGE_BYTES
+cdef object ExpiringHash = database.ExpiringHash
 
 
 # -- keys and texts ------------------------------------------------------------------------------------------------
@@ -225,8 +226,9 @@ cdef inline Py_ssize_t _cost(PyObject* value) except -1:
 cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, object value, object expiry_ms) except -1:
     """Give a key a value and an expiry time; each may be None."""
     cdef Py_ssize_t cost = 0 if found.value == NULL else _cost(found.value)
-    # ``store`` and ``remove`` leave every collection to Python, but only a large one needs lazy free.
-    cdef bint is_small = found.value != NULL and cost <= LARGE_BYTES
+    # ``store`` and ``remove`` leave every collection to Python, but only a large one needs lazy free, and only an expiring
+    # hash is in an index.
+    cdef bint is_small = found.value != NULL and cost <= LARGE_BYTES and type(<object>found.value) is not ExpiringHash
     if value is None:
         if is_small and is_unindexed(db, pending, found):
             if found.has_expiry:
@@ -238,7 +240,9 @@ cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, obj
             remove(db, None, pending, found, key)
         return 0
     if <PyObject*>value != found.value:
-        if is_small:
+        if type(value) is ExpiringHash:
+            db.store(found.slot, key, value)
+        elif is_small:
             pending.size_bytes += _cost(<PyObject*>value) - cost
             (<dict>found.keys)[key] = value
         else:

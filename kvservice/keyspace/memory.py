@@ -57,6 +57,7 @@ class MemoryMeter:
         """Bytes of the slot dicts, the access tables and the indexes."""
         tables = sum([db.access.bytes_used for db in self._databases if db.access is not None])
         tables += sum([BYTES_IN_ORDER * db.key_count for db in self._databases if db.order is not None])
+        tables += sum([db.expiring_hashes.cost for db in self._databases if len(db.expiring_hashes)])
         return tables + sum(map(sum, self._dict_bytes)) + sum(map(large_slot_bytes, self._databases))
 
     def refresh_range(self) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.values import Value
-from kvservice.structures import COLLECTIONS, Collection, Hash, List, Set, SortedSet, Stream
+from kvservice.structures import COLLECTIONS, Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 
 EMBSTR_BYTES_MAX: Final = 44
 """Redis stores a string up to this size in one allocation with its object; OBJECT ENCODING shows the difference."""
@@ -100,3 +100,4 @@ register_collection(List, b"list", 4, (b"listpack", b"quicklist"))
 register_collection(Set, b"set", 5, (b"intset", b"listpack", b"hashtable"))
 register_collection(SortedSet, b"zset", 6, (b"listpack", b"skiplist"))
 register_collection(Stream, b"stream", 7, (b"stream",))
+register_collection(ExpiringHash, b"hash", 8, (b"listpackex", b"hashtable"))

@@ -247,6 +247,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_subscribers_closed_total", "Clients closed because they left too much unread."),
         Figure("sync_full", lambda r: r.stats.peers.snapshots_sent),
         *_always(0, "sync_partial_ok sync_partial_err"),
+        Figure("expired_subkeys", lambda r: r.context.expired_fields,
+               "redan_expired_fields_total", "Hash fields removed because they had expired."),
         Figure("expired_keys", lambda r: r.stats.expired_keys,
                "redan_expired_keys_total", "Keys removed because their time had come."),
         Figure("expired_stale_perc", lambda r: r.stale_percentage),

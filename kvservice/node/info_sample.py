@@ -22,6 +22,7 @@ from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.subscriptions import Subscriptions
+from replication.feature_level import CORRECTED_LEVEL
 
 if TYPE_CHECKING:
     from kvservice.node.this_node import ThisNode
@@ -193,11 +194,13 @@ class Reading:
 
     def by_database(self) -> Mapping[str, Parts]:
         """Return the counts of the databases that have keys."""
+        has_field_expiry = self.node.machine.level >= CORRECTED_LEVEL
         return {
             str(database.index): {
                 "keys": database.key_count,
                 "expires": database.expiry_count,
                 "avg_ttl": average_ttl_ms(database, self.now_ms),
+                **({"subexpiry": len(database.expiring_hashes)} if has_field_expiry else {}),
             }
             for database in self.databases
             if database.key_count

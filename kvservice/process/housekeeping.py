@@ -140,6 +140,7 @@ class Housekeeping:
             else:
                 self._move_time_if_due()
             self._expire()
+            replica.field_expiry.tick()
         self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             replica.stats.sample(now_s, machine.memory.used_bytes)

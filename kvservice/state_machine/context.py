@@ -44,6 +44,7 @@ class Context:
         "db",
         "delegate",
         "effect",
+        "expired_fields",
         "hits",
         "index",
         "misses",
@@ -93,6 +94,8 @@ class Context:
         self.hits = 0
         """Successful key look-ups of read commands since the last CONFIG RESETSTAT (local, not part of the state)."""
         self.misses = 0
+        self.expired_fields = 0
+        """Likewise the expired hash fields that were removed."""
         self.on_miss: Callable[[bytes], None] | None = None
         """Called with each key that a read did not find in ``db``. None without listeners."""
         self.on_long: Callable[[], None] | None = None

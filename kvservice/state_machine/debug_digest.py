@@ -4,6 +4,7 @@ The same data gives the same digits here and in Redis 7, whatever the order in w
 gives zeros. Not to be confused with state_machine/digest, the cheap running digest that members compare.
 
 Guarantees: a pure function of the live keys: expired ones do not count, whether they are removed already or not.
+Expired hash fields count until a log entry removes them, as in Redis.
 Leaves to the caller: a state that does not change: a walk (state_machine/snapshot), or the span of one command.
 Cost (one core): 10 us a key with a short value, the walk included; 1 to 4 us an element of a collection.
 Reference: Redis ``debug.c``, computeDatasetDigest.
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, text_of
 from kvservice.state_machine.snapshot import parts_of
-from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
+from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from kvservice.structures.streams import entries_among, parts_of_id
 
 DIGEST_BYTES: Final = 20
@@ -41,6 +42,7 @@ def _mixed(digest: int, text: bytes) -> int:
 
 
 _OF_TTL: Final = _number(b"!!expire!!")
+_OF_FIELD_TTL: Final = _number(b"!!hexpire!!")
 
 
 def _with_texts(digest: int, texts: Items) -> int:
@@ -58,6 +60,13 @@ def _with_members(digest: int, members: Items) -> int:
 def _with_pairs(digest: int, pairs: Items) -> int:
     for field, value in pairs:
         digest ^= _number(_mixed(_mixed(0, field), value).to_bytes(DIGEST_BYTES, "big"))
+    return digest
+
+
+def _with_deadlines(digest: int, fields: Items) -> int:
+    for field, value, deadline_ms in fields:
+        pair = _mixed(_mixed(0, field), value) ^ (_OF_FIELD_TTL if deadline_ms else 0)
+        digest ^= _number(pair.to_bytes(DIGEST_BYTES, "big"))
     return digest
 
 
@@ -91,6 +100,7 @@ _TYPES: Final[dict[type, _Type]] = {
     Set: _type(2, _with_members),
     SortedSet: _type(3, _with_scores),
     Hash: _type(4, _with_pairs),
+    ExpiringHash: _type(4, _with_deadlines),
     Stream: _type(6, _with_entries),
 }
 

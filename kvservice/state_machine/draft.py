@@ -230,6 +230,9 @@ class Draft:
             writes, keyless = [[TOGETHER], *writes], [[TOGETHER], *keyless]
             # At earlier levels, the order in which they are served depends on the code that ran a command.
             self._is_exact &= machine.tables.level >= CORRECTED_LEVEL
+        # The replay counts expired fields for INFO.
+        self._is_exact &= not self.context.expired_fields
+        self.context.expired_fields = 0
         journal = self.journal if self._is_exact and not machine.overflow.is_reached else None
         based_on = self._digest, self._stamp_ms
         entry = DraftEntry(encode_commands(writes), journal, encode_commands(keyless), self._answers, based_on)

@@ -24,7 +24,7 @@ CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
 SLOT_KEYS_MAX: Final = 1024
 """A slot of more keys (one hash tag) is encoded in several parts, so that no slice takes much longer than asked."""
-SCORE_BYTES: Final = 9
+NUMBER_BYTES: Final = 9
 
 PLAIN: Final = frozenset({bytes, int})
 
@@ -115,9 +115,11 @@ class SnapshotSlot:
 
 
 def _bytes_of(items: list[Any]) -> int:
-    """Return the size of a list of strings, of field-value pairs, or of member-score pairs."""
+    """Return the size of a list of strings, of fields with values and maybe deadlines, or of members with scores."""
     if type(items[0]) is bytes:
         return sum(map(len, items))
+    if len(items[0]) > 2:
+        return sum([len(field) + len(value) + NUMBER_BYTES for field, value, _deadline_ms in items])
     if type(items[0][1]) is bytes:
         return sum(map(len, chain.from_iterable(items)))
-    return sum([len(member) + SCORE_BYTES for member, _score in items])
+    return sum([len(member) + NUMBER_BYTES for member, _score in items])

@@ -9,25 +9,29 @@ Guarantees: the compiled classes and their Python fallbacks give the same result
 Leaves to the caller: random choices, size limits, and the semantics of commands.
 """
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
+from kvservice.structures.expiring_hash import ExpiringHash
+from kvservice.structures.selected import Hash, List, Set, SortedSet
 from kvservice.structures.streams import Stream
 
-if TYPE_CHECKING:
-    from kvservice.structures.fallback import Hash, List, Set, SortedSet
-else:
-    from kvservice.structures import fallback
-    from persistence.compiled import load
-
-    chosen = load("kvservice.structures.packed") or fallback
-    Hash, List, Set, SortedSet = chosen.Hash, chosen.List, chosen.Set, chosen.SortedSet
-
-Collection: TypeAlias = Hash | List | Set | SortedSet | Stream
+Collection: TypeAlias = Hash | ExpiringHash | List | Set | SortedSet | Stream
 Members: TypeAlias = Hash | Set | SortedSet
 """The collections whose items have positions that ``at`` accepts."""
-COLLECTIONS: Final[frozenset[type]] = frozenset({Hash, List, Set, SortedSet, Stream})
+COLLECTIONS: Final[frozenset[type]] = frozenset({Hash, ExpiringHash, List, Set, SortedSet, Stream})
 
 LARGE_BYTES: Final = 16 * 1024
 """A collection that costs more than this is written into snapshots in pieces, and freed in slices."""
 
-__all__ = ["COLLECTIONS", "LARGE_BYTES", "Collection", "Hash", "List", "Members", "Set", "SortedSet", "Stream"]
+__all__ = [
+    "COLLECTIONS",
+    "LARGE_BYTES",
+    "Collection",
+    "ExpiringHash",
+    "Hash",
+    "List",
+    "Members",
+    "Set",
+    "SortedSet",
+    "Stream",
+]

@@ -20,21 +20,27 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from kvservice.errors import WrongType
 from kvservice.keyspace.events import GENERIC
+from kvservice.keyspace.live_fields import live_fields
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection
+from kvservice.structures import Collection, ExpiringHash, Hash
 from persistence.compiled import load
 
 Wanted = TypeVar("Wanted", bound=Collection)
 
 
 def read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
-    """For a read: return the collection at a key or None, and count the hit or miss. Raise WrongType."""
+    """For a read: return the collection at a key or None, and count the hit or miss. Raise WrongType.
+
+    For a hash with deadlines the result may be a stand-in that hides expired fields (keyspace/live_fields).
+    """
     value = ctx.db.get(key)
     if value is None:
         ctx.missed(key)
         return None
     ctx.hits += 1
     if type(value) is not wanted:
+        if wanted is Hash and type(value) is ExpiringHash:
+            return cast("Wanted", live_fields(value, ctx.clock))
         raise WrongType
     return cast("Wanted", value)
 

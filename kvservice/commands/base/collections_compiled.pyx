@@ -10,6 +10,9 @@ from cpython.object cimport PyObject
 from kvservice.keyspace.database_compiled cimport Found, changed_in_place, find, is_unobserved
 
 from kvservice.errors import WrongType
+from kvservice import structures
+
+cdef object ExpiringHash = structures.ExpiringHash
 
 cdef enum State:
     MISSING
@@ -51,9 +54,9 @@ def read(ctx, bytes key, wanted):
     if state == MISSING:
         ctx.missed(key)
         return None
-    ctx.hits += 1
     if type(<object>value) is not wanted:
-        raise WrongType
+        return _read(ctx, key, wanted)
+    ctx.hits += 1
     return <object>value
 
 
@@ -87,7 +90,7 @@ def opened(ctx, bytes key, wanted):
 def closed(ctx, bytes key, value, cost_before, changes=1):
     """Finish the change of a collection from ``opened``."""
     cdef object db = ctx.db
-    if len(value) and changeable(db, key, type(value)) is value:
+    if type(value) is not ExpiringHash and len(value) and changeable(db, key, type(value)) is value:
         changed_in_place(db, key, value.cost - cost_before, changes)
     else:
         _closed(ctx, key, value, cost_before, changes)

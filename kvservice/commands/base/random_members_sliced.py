@@ -26,17 +26,18 @@ def picked_later(
     kind: type, random_source: RandomSource, members: Members, count: int, shown: Callable[[list[Any]], list[Reply]]
 ) -> LongReply:
     """Return the picks as a long reply. ``shown`` converts a piece of items to elements of the reply."""
-    return later(kind, members, lambda copy: map(shown, _picked(random_source, copy, count)))
+    return later(kind, members, lambda copy: map(shown, picked_in_pieces(random_source, copy, count)))
 
 
 def picked_with_pauses(random_source: RandomSource, members: Members, count: int) -> list[Any]:
     """Return the picks for a write, with pauses if they are many."""
     if not are_many(members, count):
         return random_members.picked(random_source, members, count)
-    return [item for items in paced(_picked(random_source, members, count)) for item in items]
+    return [item for items in paced(picked_in_pieces(random_source, members, count)) for item in items]
 
 
-def _picked(random_source: RandomSource, members: Members, count: int) -> Iterator[list[Any]]:
+def picked_in_pieces(random_source: RandomSource, members: Members, count: int) -> Iterator[list[Any]]:
+    """Yield the picks, a piece at a time."""
     size = len(members)
     if count >= size:
         yield from items_of(members)

@@ -24,12 +24,13 @@ from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.sort_weights import weights_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.events import LIST
+from kvservice.keyspace.live_fields import live_fields
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.values import STRING_TYPES, text_of
+from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere
 from kvservice.state_machine.context import Context
-from kvservice.structures import Hash, List, Set, SortedSet
+from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
 from replication.feature_level import CORRECTED_LEVEL
 
 Sortable = List | Set | SortedSet
@@ -77,10 +78,18 @@ class Pattern:
             ctx.missed(before + text + after)
         ctx.hits += len(texts) - len(missing)
         if field:
-            found = {text: value.get(field) if type(value) is Hash else None for text, value in values.items()}
+            found = {text: _field_of(ctx, value, field) for text, value in values.items()}
         else:
             found = {text: text_of(value) if type(value) in STRING_TYPES else None for text, value in values.items()}  # type: ignore[arg-type]
         return [*map(found.get, texts)]
+
+
+def _field_of(ctx: Context, value: Value | None, field: bytes) -> bytes | None:
+    if type(value) is ExpiringHash:
+        value = live_fields(value, ctx.clock)
+    elif type(value) is not Hash:
+        return None
+    return value.get(field)
 
 
 class SortOptions:

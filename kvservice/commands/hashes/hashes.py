@@ -1,49 +1,59 @@
 """The hash commands.
 
-Guarantees: errors are raised before anything has changed; a hash that loses its last field is deleted.
+Guarantees: errors are raised before anything has changed; a hash that loses its last field is deleted. A field
+whose deadline has passed does not exist for any of them.
 Reference: the Redis command pages of the hash group.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.base import long_double, random_members
 from kvservice.commands.base.arguments import NOT_A_FLOAT, SYNTAX_ERROR, integer
-from kvservice.commands.base.collections import closed, opened, read, signal_modified
+from kvservice.commands.base.collections import read, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_named
-from kvservice.commands.generic.scan_members import scan_members
+from kvservice.commands.generic.scan_members import level_of_scan, scan_members
+from kvservice.commands.hashes.expired_fields import HASHTABLE as HASHTABLE
+from kvservice.commands.hashes.expired_fields import LISTPACK as LISTPACK
+from kvservice.commands.hashes.expired_fields import AnyHash, closed_hash, opened_hash, visible, without_expired
+from kvservice.commands.hashes.random_fields import Pairs, picked_live, takes_long
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import HASH
-from kvservice.keyspace.pausing import sum_in_pieces
+from kvservice.keyspace.live_fields import LiveFields, count_live
+from kvservice.keyspace.pausing import paced, sum_in_pieces
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, PairsReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from kvservice.structures import Hash
+from kvservice.structures import ExpiringHash, Hash
 
-LISTPACK, HASHTABLE = 0, 1
 VALUES_COUNT_MAX: Final = INT64_MAX // 2
-_OF_NAMED: Final = "O(N) where N is the number of fields named"
+OF_NAMED: Final = "O(N) where N is the number of fields named"
 _OF_ALL: Final = "O(N) where N is the number of fields"
 _OF_ANSWERED: Final = "O(N) where N is the number of fields answered"
 
 command = CommandGroup("hash")
 
 
-def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int:
-    """Store the pairs of ``HSET key field value …`` in a hash from ``opened``; return how many are new. Hot path."""
+def store(ctx: Context, fields: AnyHash, args: Args, event: bytes = b"hset", keeps_deadlines: bool = False) -> int:
+    """Store the pairs of ``HSET key field value …`` in an opened hash; return how many are new. Hot path."""
+    target = fields
+    if isinstance(fields, ExpiringHash):
+        target = fields = without_expired(ctx, args[1], fields, args[2::2])
+        if keeps_deadlines and isinstance(fields, ExpiringHash):
+            target = fields.fields
     cost = fields.cost
-    added = sum_in_pieces(fields.put_all, args, 2, together=2)
+    added = sum_in_pieces(target.put_all, args, 2, together=2)
     if fields.encoding == LISTPACK:
         limits = ctx.thresholds
         if len(fields) > limits.hash_max_listpack_entries or max(map(len, args[2:])) > limits.hash_max_listpack_value:
             fields.encoding = HASHTABLE
-    closed(ctx, args[1], fields, cost, len(args) // 2 - 1)
+    closed_hash(ctx, args[1], fields, cost, len(args) // 2 - 1)
     if ctx.on_event is not None:
         ctx.on_event(HASH, event, args[1])
     return added
@@ -51,44 +61,44 @@ def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int
 
 @command(
     "hset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
-    complexity=_OF_NAMED,
+    complexity=OF_NAMED,
 )  # fmt: skip
 def hset(ctx: Context, args: Args) -> Reply:
     """Sets fields of a hash."""
     if len(args) % 2:
         raise RequestError("wrong number of arguments for 'hset' command")
-    return store(ctx, opened(ctx, args[1], Hash), args)
+    return store(ctx, opened_hash(ctx, args[1]), args)
 
 
 @command(
     "hmset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
-    complexity=_OF_NAMED,
+    complexity=OF_NAMED,
 )  # fmt: skip
 def hmset(ctx: Context, args: Args) -> Reply:
     """Sets fields of a hash (HSET's old form)."""
     if len(args) % 2:
         raise RequestError("wrong number of arguments for 'hmset' command")
-    store(ctx, opened(ctx, args[1], Hash), args)
+    store(ctx, opened_hash(ctx, args[1]), args)
     return OK
 
 
 @command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0", level=2)
 def hsetnx(ctx: Context, args: Args) -> Reply:
     """Sets a field of a hash if it is not there."""
-    fields = opened(ctx, args[1], Hash)
-    return 0 if fields.get(args[2]) is not None else store(ctx, fields, args)
+    fields = opened_hash(ctx, args[1])
+    return 0 if visible(ctx, fields).get(args[2]) is not None else store(ctx, fields, args)
 
 
 @command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0", level=2)
 def hincrby(ctx: Context, args: Args) -> Reply:
     """Adds a number to the integer of a field."""
     amount = integer(args[3])
-    fields = opened(ctx, args[1], Hash)
-    text = fields.get(args[2])
+    fields = opened_hash(ctx, args[1])
+    text = visible(ctx, fields).get(args[2])
     total = amount if text is None else integer(text, "hash value is not an integer") + amount
     if not INT64_MIN <= total <= INT64_MAX:
         raise RequestError("increment or decrement would overflow")
-    store(ctx, fields, (*args[:3], b"%d" % total), b"hincrby")
+    store(ctx, fields, (*args[:3], b"%d" % total), b"hincrby", keeps_deadlines=True)
     return total
 
 
@@ -103,14 +113,14 @@ def hincrbyfloat(ctx: Context, args: Args) -> Reply:
     amount = _long_double_of(args[3], NOT_A_FLOAT)
     if amount is None:
         raise RequestError("value is NaN or Infinity")
-    fields = opened(ctx, args[1], Hash)
-    text = fields.get(args[2])
+    fields = opened_hash(ctx, args[1])
+    text = visible(ctx, fields).get(args[2])
     current = _long_double_of(b"0" if text is None else text, "hash value is not a float")
     total = None if current is None else long_double.add(current, amount)
     if total is None:
         raise RequestError("increment would produce NaN or Infinity")
     text = long_double.text_of_number(total)
-    store(ctx, fields, (*args[:3], text), b"hincrbyfloat")
+    store(ctx, fields, (*args[:3], text), b"hincrbyfloat", keeps_deadlines=True)
     return text
 
 
@@ -122,14 +132,16 @@ def _long_double_of(text: bytes, message: str) -> long_double.LongDouble | None:
         raise RequestError(message) from None
 
 
-@command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", level=2, complexity=_OF_NAMED)
+@command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", level=2, complexity=OF_NAMED)
 def hdel(ctx: Context, args: Args) -> Reply:
     """Removes fields of a hash."""
-    fields = opened(ctx, args[1], Hash)
+    fields = opened_hash(ctx, args[1])
+    if isinstance(fields, ExpiringHash):
+        fields = without_expired(ctx, args[1], fields, args[2:])
     cost = fields.cost
     removed = sum_in_pieces(fields.remove_all, args, 2)
     if removed:
-        closed(ctx, args[1], fields, cost, removed)
+        closed_hash(ctx, args[1], fields, cost, removed)
         signal_modified(ctx, HASH, b"hdel", args[1], fields)
     return removed
 
@@ -142,7 +154,7 @@ def hget(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_OF_NAMED, sliced=True
+    "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=OF_NAMED, sliced=True
 )
 def hmget(ctx: Context, args: Args) -> Reply:
     """Answers the values of several fields."""
@@ -175,7 +187,7 @@ def hstrlen(ctx: Context, args: Args) -> Reply:
 def hlen(ctx: Context, args: Args) -> Reply:
     """Counts the fields of a hash."""
     fields = read(ctx, args[1], Hash)
-    return 0 if fields is None else len(fields)
+    return 0 if fields is None else count_live(fields)
 
 
 @command(
@@ -237,7 +249,9 @@ def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
 def hrandfield(ctx: Context, args: Args) -> Reply:
     """Answers random fields."""
     if len(args) == 2:
-        fields = read(ctx, args[1], Hash)
+        fields: Hash | LiveFields | None = read(ctx, args[1], Hash)
+        if isinstance(fields, LiveFields):
+            return _one_live(ctx, fields)
         return None if fields is None else fields.at(ctx.read_random_source.randrange(0, len(fields)))[0]
     count = random_members.count_of(args[2])
     with_values = len(args) > 3
@@ -248,16 +262,34 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
+    kind, shown = (PairsReply, _flat) if with_values else (list, _names)
+    view = cast("Hash | LiveFields", fields)
+    if isinstance(view, LiveFields):
+        return _some_live(ctx, view, count, kind, shown)
     if are_many(fields, count):
-        kind, shown = (PairsReply, _flat) if with_values else (list, _names)
         return picked_later(kind, ctx.read_random_source, fields, count, shown)
     pairs = random_members.picked(ctx.read_random_source, fields, count)
     return PairsReply(chain.from_iterable(pairs)) if with_values else _names(pairs)
 
 
+def _one_live(ctx: Context, view: LiveFields) -> Reply:
+    if takes_long(view, 1):
+        ctx.expect(len(view))
+    picks = [field for pairs in paced(picked_live(ctx.read_random_source, view, 1)) for field, _value in pairs]
+    return picks[0] if picks else None
+
+
+def _some_live(ctx: Context, view: LiveFields, count: int, kind: type, shown: Callable[[Pairs], list[Reply]]) -> Reply:
+    random_source = ctx.read_random_source
+    if takes_long(view, count):
+        return later(kind, view, lambda copy: map(shown, picked_live(random_source, copy, count)))  # type: ignore[type-var]
+    return cast("Reply", kind(chain.from_iterable(map(shown, picked_live(random_source, view, count)))))
+
+
 @command(
-    "hscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
-    since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+    "hscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [NOVALUES]", "readonly",
+    keys="RO access", since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+    find_level=level_of_scan,
 )  # fmt: skip
 def hscan(ctx: Context, args: Args) -> Reply:
     """Walks the fields of a hash, some a call."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.hashes.expired_fields import opened_hash, without_expired
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import AS_CALL, ONE_KEY, Args, CheckedAs
@@ -37,6 +38,9 @@ def _noted(context: Context, key: bytes) -> KeyVersion | None:
     db = context.db
     # A draft shares the table of versions with the state, so its own writes have not dropped any.
     if isinstance(db.watches, Journal) and db.watches.has_changed(db.index, key):
+        return None
+    # The hash has changed already, although its version is dropped only when an entry removes the field.
+    if db.has_expired_fields(key):
         return None
     return context.tables.of(VersionTable).keys_in(db.index).get(key)
 
@@ -64,6 +68,8 @@ def look(context: Context, args: Args) -> Reply:
 def give(context: Context, args: Args) -> Reply:
     """Return a key's version, assigning one if needed, and the key's type."""
     assert context.applying, "versions are not given beside scripts"
+    if context.db.get(args[1]) is not None and context.db.has_expired_fields(args[1]):
+        without_expired(context, args[1], opened_hash(context, args[1]))
     value = context.db.get(args[1])
     if value is None:
         return [NO_KEY, NO_TYPE]

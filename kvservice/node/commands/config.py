@@ -241,6 +241,7 @@ def resetstat(call: ServerCall, _args: Args) -> Reply:
     context = call.node.machine.context
     context.hits = 0
     context.misses = 0
+    context.expired_fields = 0
     for database in call.node.machine.databases:
         reset_freed_count(database)
     return OK

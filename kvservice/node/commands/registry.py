@@ -14,7 +14,7 @@ from kvservice.commands.fast_cases import with_fast_cases
 from kvservice.commands.generic import dump, expire, keys, objects, scan, sort
 from kvservice.commands.geo import places as geo_places
 from kvservice.commands.geo import searching
-from kvservice.commands.hashes import hashes
+from kvservice.commands.hashes import expired_fields, field_expiry, hashes
 from kvservice.commands.hyperloglog import hyperloglog
 from kvservice.commands.internal import (
     backups,
@@ -66,10 +66,10 @@ from kvservice.node.commands.timing import watch
 from kvservice.protocol.table import CommandTable
 
 DATA_MODULES: Final = (
-    strings, counters, lcs, bits, bitfield, hashes, sets, combined, push_pop, positions, members, selecting, popping,
-    combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information, geo_places, searching,
-    hyperloglog, waiting_lists, waiting_sorted_sets, keys, expire, scan, sort, dump, objects, scripts, functions,
-    pubsub, conditions, increx,
+    strings, counters, lcs, bits, bitfield, hashes, field_expiry, sets, combined, push_pop, positions, members,
+    selecting, popping, combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information,
+    geo_places, searching, hyperloglog, waiting_lists, waiting_sorted_sets, keys, expire, scan, sort, dump, objects,
+    scripts, functions, pubsub, conditions, increx,
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
@@ -78,7 +78,7 @@ NODE_MODULES: Final = (
 # blocked_clients wraps the commands of blocked_request_ids, so it must come later.
 INTERNAL_MODULES: Final = (
     request_ids, transactions, txn, versions, blocked_request_ids, blocked_clients, feature_level, importing, settings,
-    users, backups, debug_reads, cluster_reads, notifications, leases, locks, key_ranges,
+    users, backups, debug_reads, cluster_reads, notifications, expired_fields, leases, locks, key_ranges,
 )  # fmt: skip
 GROUPS: Final[list[CommandGroup]] = [module.command for module in (*DATA_MODULES, *NODE_MODULES, *INTERNAL_MODULES)]
 

@@ -6,6 +6,7 @@ everything a dead process left behind can be removed together.
 
 Databases report changes only while some watch is intact (``Database.watches``). Removing an expired key is not a
 change, because nodes do that at different times. Instead EXEC checks that a key which existed at WATCH still exists.
+Removing an expired hash field is a change, and EXEC fails too if such a removal is still to come.
 
 Guarantees: an unknown watch counts as broken, so removing one is always safe. Bounded by ``BYTES_MAX``.
 Leaves to the caller: choosing a unique name for each watch.
@@ -100,7 +101,9 @@ class WatchTable:
         if watch is None:
             return False
         is_intact = not watch.is_broken and all(
-            databases[index].get(key) is not None for (index, key), was_there in watch.keys.items() if was_there
+            databases[index].get(key) is not None and not databases[index].has_expired_fields(key)
+            for (index, key), was_there in watch.keys.items()
+            if was_there
         )
         self._forget([name])
         return is_intact

@@ -264,6 +264,7 @@ class Entries:
             "redan.backup": lambda: [b"REDAN.BACKUP", b"target", pick([b"1", b"2"]), b"100", self._unique()],
             "redan.restored": lambda: [b"REDAN.RESTORED"],
             "redan.expired": lambda: [b"REDAN.EXPIRED", *STRINGS],
+            "redan.hexpired": lambda: [b"REDAN.HEXPIRED", pick([b"1", b"250"]), b"fields", *STRINGS],
             "redan.evicted": lambda: [b"REDAN.EVICTED", key()],
             "redan.evicted.if": lambda: [b"REDAN.EVICTED.IF", key(), pick([b"volatile", b"allkeys"]), settings()],
             "redan.watched": lambda: [b"REDAN.WATCHED"],

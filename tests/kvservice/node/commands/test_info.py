@@ -262,8 +262,8 @@ def test_keyspace_counts_keys_deadlines_and_what_they_have_left(monkeypatch: pyt
     third.set_expiry(b"a", now_ms + 100_000)
     third.set_expiry(b"b", now_ms + 300_000)
     told = sections(caller.text("INFO keyspace"))["Keyspace"]
-    assert told["db0"] == "keys=2,expires=0,avg_ttl=0"
-    assert told["db3"] == "keys=2,expires=2,avg_ttl=200000"
+    assert told["db0"] == "keys=2,expires=0,avg_ttl=0,subexpiry=0"
+    assert told["db3"] == "keys=2,expires=2,avg_ttl=200000,subexpiry=0"
     assert set(told) == {"db0", "db3"}
 
 

@@ -1,0 +1,108 @@
+"""Opening and closing a hash that may have deadlines, and the removal of its expired fields.
+
+The content of a hash enters digests, cursors and encodings, so no node removes a field on its own. Only log entries do:
+a write to the hash, and the command that the leader proposes (dispatch/leader/expired_fields)::
+
+    REDAN.HEXPIRED <limit> <key> …    removes up to ``limit`` expired fields in all, from the hashes in this order
+
+A removal is a change of the key like any other. It sends ``hexpired``, and ``del`` if no field is left.
+
+Guarantees: a write does bounded work, however many fields of its hash have expired.
+Leaves to the caller: raising errors before ``without_expired``, because a command that fails must change nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+from kvservice.commands.base.collections import closed, opened, signal_modified
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.errors import WrongType
+from kvservice.keyspace.events import HASH
+from kvservice.keyspace.live_fields import live_fields
+from kvservice.keyspace.pausing import pieces
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import Args, KeySpec
+from kvservice.state_machine.context import Context
+from kvservice.structures import ExpiringHash, Hash
+
+AnyHash: TypeAlias = Hash | ExpiringHash
+
+LISTPACK, HASHTABLE = 0, 1
+EXPIRE_FIELDS: Final = b"REDAN.HEXPIRED"
+UNNAMED_MAX: Final = 32
+"""A write removes this many expired fields besides those that it names: 0.1 ms. Changing it needs a feature level."""
+
+command = CommandGroup()
+
+
+def opened_hash(ctx: Context, key: bytes) -> AnyHash:
+    """Do what ``opened`` does for a hash of either class. Raise WrongType."""
+    try:
+        return opened(ctx, key, Hash)
+    except WrongType:
+        return opened(ctx, key, ExpiringHash)
+
+
+def visible(ctx: Context, fields: AnyHash) -> Hash:
+    """Return an opened hash for reading, without its expired fields."""
+    return live_fields(fields, ctx.clock) if isinstance(fields, ExpiringHash) else fields
+
+
+def with_deadlines(ctx: Context, key: bytes, fields: AnyHash) -> ExpiringHash:
+    """Convert an opened hash that is stored, so that it can hold deadlines. Call ``closed_hash`` afterwards."""
+    if isinstance(fields, ExpiringHash):
+        return fields
+    converted = ExpiringHash(fields)
+    _exchange(ctx, key, fields, converted)
+    return converted
+
+
+def closed_hash(ctx: Context, key: bytes, fields: AnyHash, cost_before: int, changes: int | None) -> None:
+    """Do what ``closed`` does for a hash of either class; ``changes`` is None if no field or deadline has changed."""
+    if changes is not None:
+        closed(ctx, key, fields, cost_before, changes)
+    # A small hash is not converted back, because Redis keeps the encoding listpackex.
+    if isinstance(fields, ExpiringHash) and fields.earliest_ms is None and fields.encoding == HASHTABLE and len(fields):
+        _exchange(ctx, key, fields, fields.fields)
+
+
+def _exchange(ctx: Context, key: bytes, old: AnyHash, new: AnyHash) -> None:
+    ctx.db.exchange(key, new)
+    ctx.db.resized(old.cost, new.cost)
+
+
+def without_expired(ctx: Context, key: bytes, fields: AnyHash, names: Sequence[bytes] = ()) -> AnyHash:
+    """Remove the expired fields that a write names, and a few others. Return the hash, opened again: it may be new."""
+    if isinstance(fields, ExpiringHash) and _remove(ctx, key, fields, UNNAMED_MAX, names):
+        return opened_hash(ctx, key)
+    return fields
+
+
+def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: Sequence[bytes] = ()) -> int:
+    stamp_ms = ctx.clock.stamp_ms
+    if fields.earliest_ms is None or fields.earliest_ms > stamp_ms:
+        return 0
+    cost = fields.cost
+    removed = fields.remove_due(stamp_ms, limit)
+    removed += sum([fields.remove_all(fields.due_among(some, stamp_ms), 0) for some in pieces(names)])
+    # Redis does not count expiry in rdb_changes_since_last_save.
+    closed_hash(ctx, key, fields, cost, 0)
+    signal_modified(ctx, HASH, b"hexpired", key, fields)
+    ctx.expired_fields += removed
+    return removed
+
+
+@command.internal(EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1))
+def _expire_fields(ctx: Context, args: Args) -> Reply:
+    db, left = ctx.db, int(args[1])
+    for key in args[2:]:
+        value = db.get(key)
+        if value is None:
+            # If the key itself has expired, the leader would otherwise name it again and again.
+            db.reclaim(key)
+        elif type(value) is ExpiringHash and left > 0:
+            db.opened(key)
+            left -= _remove(ctx, key, value, left)
+    return OK

@@ -1,0 +1,235 @@
+"""The commands that set and read the deadlines of hash fields, and HGETDEL.
+
+Guarantees: a field whose deadline has passed does not exist for any of them. A deadline that is not in the future
+deletes the field. Errors are raised before anything has changed.
+Reference: the Redis command pages of HEXPIRE, HTTL, HPERSIST, HGETEX, HSETEX and HGETDEL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, cast
+
+from kvservice.commands.base.collections import read, signal_modified
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import of_named
+from kvservice.commands.hashes.expired_fields import (
+    AnyHash,
+    closed_hash,
+    opened_hash,
+    visible,
+    with_deadlines,
+    without_expired,
+)
+from kvservice.commands.hashes.field_arguments import FieldOptions, condition_and_fields, deadline_in, only_fields
+from kvservice.commands.hashes.hashes import OF_NAMED, store
+from kvservice.keyspace.events import HASH
+from kvservice.keyspace.live_fields import LiveFields
+from kvservice.keyspace.pausing import each, pieces
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import ExpiringHash, Hash
+
+NO_FIELD, NO_DEADLINE, NOT_MET, CHANGED, DELETED = -2, -1, 0, 1, 2
+"""The replies for one field."""
+_FIELDS: Final = "FIELDS=fields(numfields:integer field+)"
+_TIMES: Final = (
+    "EX=seconds:integer | PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time"
+    " | PXAT=unix-time-milliseconds:unix-time"
+)
+
+Run = Callable[[Context, Args], Reply]
+
+command = CommandGroup("hash")
+
+
+# -- changing deadlines -----------------------------------------------------------------------------------------------
+
+
+def _is_met(condition: bytes, old_ms: int | None, new_ms: int) -> bool:
+    """Return whether NX, XX, GT or LT allows a new deadline. No deadline counts as an infinite one."""
+    if old_ms is None:
+        return condition in (b"NX", b"LT")
+    return condition == b"XX" or (condition == b"GT" and new_ms > old_ms) or (condition == b"LT" and new_ms < old_ms)
+
+
+def _expire(
+    ctx: Context, key: bytes, opened: AnyHash, names: Args, deadline_ms: int, condition: bytes = b"",
+    is_counted: bool = True,
+) -> list[int]:  # fmt: skip
+    """Give the named fields of a stored hash a deadline, or delete them if it has passed; return each one's reply."""
+    fields = with_deadlines(ctx, key, opened)
+    cost, has_passed = fields.cost, deadline_ms <= ctx.clock.now_ms
+    results = []
+    for name in each(names):
+        if fields.fields.get(name) is None:
+            results.append(NO_FIELD)
+        elif condition and not _is_met(condition, fields.deadline_of(name), deadline_ms):
+            results.append(NOT_MET)
+        elif has_passed:
+            fields.remove(name)
+            results.append(DELETED)
+        else:
+            fields.set_deadline(name, deadline_ms)
+            results.append(CHANGED)
+    changes = results.count(DELETED if has_passed else CHANGED)
+    _finish(ctx, key, fields, cost, changes, b"hdel" if has_passed else b"hexpire")
+    if not is_counted:
+        ctx.db.count_changes(-changes)
+    return results
+
+
+def _persist(ctx: Context, key: bytes, fields: AnyHash, names: Args) -> list[int]:
+    """Remove the deadlines of the named fields; return each one's reply."""
+    if not isinstance(fields, ExpiringHash):
+        return [NO_FIELD if fields.get(name) is None else NO_DEADLINE for name in each(names)]
+    cost = fields.cost
+    results = [
+        NO_FIELD if fields.fields.get(name) is None else CHANGED if fields.persist(name) else NO_DEADLINE
+        for name in each(names)
+    ]
+    _finish(ctx, key, fields, cost, int(CHANGED in results), b"hpersist")
+    return results
+
+
+def _finish(ctx: Context, key: bytes, fields: AnyHash, cost_before: int, changes: int, event: bytes) -> None:
+    closed_hash(ctx, key, fields, cost_before, changes or None)
+    if changes:
+        signal_modified(ctx, HASH, event, key, fields)
+
+
+def _expiring(unit: bytes) -> Run:
+    def run(ctx: Context, args: Args) -> Reply:
+        fields = opened_hash(ctx, args[1])
+        deadline_ms = deadline_in(ctx, args, 2, unit)
+        condition, names = condition_and_fields(args)
+        fields = without_expired(ctx, args[1], fields, names)
+        if not len(fields):
+            return [NO_FIELD] * len(names)
+        return cast("Reply", _expire(ctx, args[1], fields, names, deadline_ms, condition))
+
+    return run
+
+
+for _name, _time, _unit, _summary in (
+    ("hexpire", "seconds:integer", b"EX", "Lets fields of a hash expire after some seconds."),
+    ("hpexpire", "milliseconds:integer", b"PX", "Lets fields of a hash expire after some milliseconds."),
+    ("hexpireat", "unix-time-seconds:unix-time", b"EXAT", "Lets fields of a hash expire at a Unix time in seconds."),
+    (
+        "hpexpireat", "unix-time-milliseconds:unix-time", b"PXAT",
+        "Lets fields of a hash expire at a Unix time in milliseconds.",
+    ),
+):  # fmt: skip
+    command.add(
+        _expiring(_unit), f"{_name} key:0 {_time} [condition<NX | XX | GT | LT>] {_FIELDS}", "write fast",
+        keys="RW update", since="7.4.0", level=3, complexity=OF_NAMED, summary=_summary,
+    )  # fmt: skip
+
+
+@command(f"hpersist key:0 {_FIELDS}", "write fast", keys="RW update", since="7.4.0", level=3, complexity=OF_NAMED)
+def hpersist(ctx: Context, args: Args) -> Reply:
+    """Removes the expiry times of fields of a hash."""
+    fields = opened_hash(ctx, args[1])
+    names = only_fields(args)
+    return cast("Reply", _persist(ctx, args[1], without_expired(ctx, args[1], fields, names), names))
+
+
+# -- reading deadlines ------------------------------------------------------------------------------------------------
+
+
+def _reading_deadlines(unit_ms: int, *, is_relative: bool) -> Run:
+    def run(ctx: Context, args: Args) -> Reply:
+        found = read(ctx, args[1], Hash)
+        names = only_fields(args)
+        if found is None:
+            return [NO_FIELD] * len(names)
+        stored, clock = ctx.db.get(args[1]), ctx.clock
+        view = LiveFields(stored if type(stored) is ExpiringHash else ExpiringHash(found), clock.stamp_ms, clock.now_ms)
+        base_ms = clock.now_ms if is_relative else 0
+
+        def time_of(fields: LiveFields, name: bytes) -> int:
+            if fields.get(name) is None:
+                return NO_FIELD
+            deadline_ms = fields.stored.deadline_of(name)
+            # Unlike TTL, these commands round up.
+            return NO_DEADLINE if deadline_ms is None else -((base_ms - deadline_ms) // unit_ms)
+
+        return of_named(view, args[2:], lambda fields, some: [time_of(fields, name) for name in some])  # type: ignore[type-var]
+
+    return run
+
+
+for _name, _unit_ms, _is_relative, _summary in (
+    ("httl", 1000, True, "Answers the seconds that fields of a hash have left."),
+    ("hpttl", 1, True, "Answers the milliseconds that fields of a hash have left."),
+    ("hexpiretime", 1000, False, "Answers when fields of a hash expire, as a Unix time in seconds."),
+    ("hpexpiretime", 1, False, "Answers when fields of a hash expire, as a Unix time in milliseconds."),
+):
+    command.add(
+        _reading_deadlines(_unit_ms, is_relative=_is_relative), f"{_name} key:0 {_FIELDS}", "readonly fast",
+        keys="RO access", since="7.4.0", level=3, complexity=OF_NAMED, summary=_summary, sliced=True,
+        tips="nondeterministic_output" if _is_relative else "",
+    )  # fmt: skip
+
+
+# -- values and deadlines together ------------------------------------------------------------------------------------
+
+
+@command(
+    f"hgetex key:0 [expiration<{_TIMES} | PERSIST>] {_FIELDS}", "write fast", keys="RW access update", since="8.0.0",
+    level=3, complexity=OF_NAMED,
+)  # fmt: skip
+def hgetex(ctx: Context, args: Args) -> Reply:
+    """Answers the values of fields of a hash, and sets or removes their expiry times."""
+    key = args[1]
+    fields = opened_hash(ctx, key)
+    options = FieldOptions(ctx, args, is_set=False)
+    names = options.fields
+    fields = without_expired(ctx, key, fields, names)
+    values = [value for some in pieces(names) for value in visible(ctx, fields).get_all(some, 0)]
+    if len(fields) and options.deadline_ms is not None:
+        results = _expire(ctx, key, fields, names, options.deadline_ms)
+        # A field that is named twice is gone the second time if the deadline has passed.
+        return [None if result == NO_FIELD else value for result, value in zip(each(results), values, strict=True)]
+    if len(fields) and options.expiry:
+        _persist(ctx, key, with_deadlines(ctx, key, fields), names)
+    return cast("Reply", values)
+
+
+@command(
+    f"hsetex key:0 [condition<FNX | FXX>] [expiration<{_TIMES} | KEEPTTL>]"
+    " FIELDS=fields(numfields:integer data(field value)+)",
+    "write denyoom fast", keys="RW update", since="8.0.0", level=3, complexity=OF_NAMED,
+)  # fmt: skip
+def hsetex(ctx: Context, args: Args) -> Reply:
+    """Sets fields of a hash with an expiry time."""
+    key = args[1]
+    options = FieldOptions(ctx, args, is_set=True)
+    names = options.fields[::2]
+    fields = without_expired(ctx, key, opened_hash(ctx, key), names)
+    if options.key_condition and (options.key_condition == b"XX") != bool(len(fields)):
+        return 0
+    if options.field_condition:
+        find, must_exist = visible(ctx, fields).get, options.field_condition == b"FXX"
+        if any((find(name) is not None) != must_exist for name in each(names)):
+            return 0
+    store(ctx, fields, (*args[:2], *options.fields), keeps_deadlines=bool(options.expiry))
+    if options.deadline_ms is not None:
+        _expire(ctx, key, opened_hash(ctx, key), names, options.deadline_ms, is_counted=False)
+    return 1
+
+
+@command(f"hgetdel key:0 {_FIELDS}", "write fast", keys="RW access delete", since="8.0.0", level=3, complexity=OF_NAMED)
+def hgetdel(ctx: Context, args: Args) -> Reply:
+    """Answers the values of fields of a hash, and removes the fields."""
+    fields = opened_hash(ctx, args[1])
+    names = only_fields(args)
+    fields = without_expired(ctx, args[1], fields, names)
+    cost, length, find = fields.cost, len(fields), visible(ctx, fields).get
+    values: list[Reply] = []
+    for name in each(names):
+        values.append(find(name))
+        fields.remove(name)
+    _finish(ctx, args[1], fields, cost, length - len(fields), b"hdel")
+    return values

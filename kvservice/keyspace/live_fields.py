@@ -1,0 +1,91 @@
+"""The fields of an expiring hash as commands see them: without those whose deadline has passed.
+
+Expired fields stay stored until a log entry removes them (commands/hashes/expired_fields). Until then ``LiveFields``
+hides them. It has the reading methods of a plain hash, so the same commands read both.
+
+Guarantees: a field is hidden from its deadline on. As for keys, only the log advances time, so a read that depends on a
+field which has expired by the wall clock only raises ``TimestampNeeded``. A copy never raises it.
+Leaves to the caller: ``len`` and the positions of ``items`` count hidden fields too, so that a scan misses nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from kvservice.keyspace.database import Clock, TimestampNeeded
+from kvservice.structures import ExpiringHash, Hash
+from kvservice.structures.runs import ALL
+
+
+class LiveFields:
+    """A view of an expiring hash at one moment."""
+
+    __slots__ = ("_now_ms", "_stamp_ms", "stored")
+
+    def __init__(self, stored: ExpiringHash, stamp_ms: int, now_ms: int) -> None:
+        self.stored = stored
+        self._stamp_ms = stamp_ms
+        self._now_ms = now_ms
+
+    def __len__(self) -> int:
+        return len(self.stored)
+
+    @property
+    def encoding(self) -> int:
+        """The encoding of the stored hash."""
+        return self.stored.encoding
+
+    @property
+    def cost(self) -> int:
+        """The memory of the stored hash in bytes."""
+        return self.stored.cost
+
+    def has_expired(self, field: bytes) -> bool:
+        """Return whether the log has reached a field's deadline. Raise TimestampNeeded."""
+        deadline_ms = self.stored.deadlines.get(field)
+        if deadline_ms is None or deadline_ms > self._now_ms:
+            return False
+        if deadline_ms <= self._stamp_ms:
+            return True
+        raise TimestampNeeded
+
+    def count_expired(self) -> int:
+        """Return how many fields are hidden. Raise TimestampNeeded."""
+        count = self.stored.count_due(self._stamp_ms)
+        if count != self.stored.count_due(self._now_ms):
+            raise TimestampNeeded
+        return count
+
+    def get(self, field: bytes) -> bytes | None:
+        """Return a field's value, or None. Raise TimestampNeeded."""
+        return None if self.has_expired(field) else self.stored.fields.get(field)
+
+    def get_all(self, args: Sequence[bytes], first: int) -> list[bytes | None]:
+        """Return the values of the fields in ``args[first:]``. Raise TimestampNeeded."""
+        return list(map(self.get, args[first:]))
+
+    def items(self, first: int = 0, count: int = ALL) -> list[tuple[bytes, bytes]]:
+        """Return the live fields among ``count`` positions, with their values. Raise TimestampNeeded."""
+        return [item for item in self.stored.fields.items(first, count) if not self.has_expired(item[0])]
+
+    def copy(self) -> LiveFields:
+        """Return a view of a copy. Raise TimestampNeeded now if any read of it would."""
+        self.count_expired()
+        return LiveFields(self.stored.copy(), self._stamp_ms, self._now_ms)
+
+    def free(self, blocks: int) -> bool:
+        """Free a part of a copy; return whether more is left."""
+        return self.stored.free(blocks)
+
+
+def live_fields(stored: ExpiringHash, clock: Clock) -> Hash:
+    """Return what a command reads in place of an expiring hash: its plain hash, or ``LiveFields`` if some are due."""
+    if stored.earliest_ms is None or stored.earliest_ms > clock.now_ms:
+        return stored.fields
+    return cast("Hash", LiveFields(stored, clock.stamp_ms, clock.now_ms))
+
+
+def count_live(fields: Hash | LiveFields) -> int:
+    """Return the number of fields, as HLEN answers it. Raise TimestampNeeded."""
+    return len(fields) - fields.count_expired() if type(fields) is LiveFields else len(fields)
