@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.syntax import Argument
+from kvservice.protocol.unsupported_types import unsupported_type
 from replication.feature_level import OLDEST_LEVEL
 
 Args = Sequence[bytes]
@@ -378,7 +379,7 @@ def unknown_subcommand(container_name: str, subcommand: bytes) -> RequestError:
 
 
 def unknown_command(args: Args) -> RequestError:
-    """Return Redis's error for a command that does not exist."""
+    """Return Redis's error for a command that does not exist, or name the data type that Redan lacks."""
     shown = b""
     for arg in args[1:]:
         if len(shown) >= QUOTED_BYTES_MAX:
@@ -386,6 +387,8 @@ def unknown_command(args: Args) -> RequestError:
         shown += b"'%b' " % arg[: QUOTED_BYTES_MAX - len(shown)]
     name = args[0][:QUOTED_BYTES_MAX]
     text = b"unknown command '%b', with args beginning with: %b" % (name, shown)
+    if (kind := unsupported_type(name)) is not None:
+        text = b"unknown command '%b': Redan does not support %b" % (name, kind.encode())
     return RequestError(text.replace(b"\r", b" ").replace(b"\n", b" ").decode("utf-8", "surrogateescape"))
 
 

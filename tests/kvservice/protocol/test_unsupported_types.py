@@ -1,0 +1,36 @@
+"""The commands of the data types that Redan lacks say so, and clients cannot mistake them for supported ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
+from tests.kvservice.fake_node import Bench, texts
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("JSON.SET", "JSON"),
+        ("ft._list", "search"),
+        ("BF.ADD", "probabilistic types"),
+        ("TDIGEST.ADD", "probabilistic types"),
+        ("TS.ADD", "time series"),
+        ("vadd", "vector sets"),
+        ("ARSET", "arrays"),
+    ],
+)
+def test_the_refusal_names_the_type(name: str, kind: str) -> None:
+    bench, refusal = Bench(), f"ERR unknown command '{name}': Redan does not support {kind}"
+    assert texts(run(bench, f"{name} k v")) == [refusal]
+    assert run(bench, f"COMMAND INFO {name}", "MODULE LIST") == [[None], []]
+
+
+def test_it_aborts_a_transaction() -> None:
+    *_, executed, exists = texts(run(Bench(), "MULTI", "SET k v", "JSON.SET j $ 1", "EXEC", "EXISTS k"))
+    assert (executed.split()[0], exists) == ("EXECABORT", 0)
+
+
+@pytest.mark.parametrize("name", ["JSON", "VADD.X", "ARM"])
+def test_a_similar_name_gets_the_error_of_redis(name: str) -> None:
+    assert texts(run(Bench(), name)) == [f"ERR unknown command '{name}', with args beginning with: "]
