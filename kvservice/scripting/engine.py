@@ -14,12 +14,14 @@ Reference: the Redis manual of scripts; error messages are those of Redis 7.2.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
+from time import process_time_ns
 from typing import Any, Final, Protocol, TypeAlias
 
 from kvservice.commands.scripting.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError, ScriptStopped
+from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
 from kvservice.scripting.task import Task
@@ -27,6 +29,7 @@ from kvservice.scripting.values import Call, error_reply_of
 from kvservice.state_machine.tables.functions import FunctionDetails, Library
 from kvservice.state_machine.tables.scripts import script_digest
 from persistence.compiled import load
+from replication.feature_level import NEWEST_LEVEL
 
 Log: TypeAlias = Callable[[int, bytes], None]
 """Takes a message of ``redis.log``: a level from 0 (debug) to 3 (warning), and a text."""
@@ -35,7 +38,7 @@ MEMORY_BYTES_MAX: Final = 256 << 20
 NO_MEMORY: Final = "not enough memory"
 
 # The positions in the table that lua/sandbox.lua returns.
-_COMPILE_SCRIPT, _COMPILE_LIBRARY, _RUN_SCRIPT, _RUN_FUNCTION, _LOAD_LIBRARY = range(1, 6)
+_COMPILE_SCRIPT, _COMPILE_LIBRARY, _RUN_SCRIPT, _RUN_FUNCTION, _LOAD_LIBRARY, _LOAD_STRICTLY = range(1, 7)
 _COMPILED_MAX: Final = 1_000
 _COMPILED_BYTES_MAX: Final = 8 << 20
 """With more compiled scripts or source than this, the Lua state is replaced. A new one takes a few milliseconds."""
@@ -84,8 +87,12 @@ class Engine:
         def write_log(words: list[bytes], _protocol: int) -> None:
             log(int(words[0]), words[1])
 
-        services: dict[bytes, Call] = {b"log": write_log, b"digest": _digest, b"adjust": _adjust}
-        self._new_host: Callable[[], Host] = partial(new_host, _sources(), services, memory_bytes_max)
+        def open_host() -> Host:
+            return new_host(_sources() | {b"version": self._version.encode()}, services, memory_bytes_max)
+
+        services: dict[bytes, Call] = {b"log": write_log, b"digest": _digest, b"adjust": _adjust, b"clock": _clock}
+        self._version = redis_version(NEWEST_LEVEL)
+        self._new_host = open_host
         self._kept_bytes_max = min(_KEPT_BYTES_MAX, memory_bytes_max // 2)
         self._host: Host | None = self._new_host()
         self._scripts: dict[bytes, int] = {}
@@ -94,6 +101,12 @@ class Engine:
         self._source_bytes = 0
         self._is_running = self._is_entered = False
         self._killed_with: RedanError | None = None
+
+    def set_level(self, level: int) -> None:
+        """Let ``redis.REDIS_VERSION`` follow the cluster's feature level. Call it between scripts."""
+        if (version := redis_version(level)) != self._version:
+            self._version = version
+            self._close_host(may_pause=False)
 
     def run(self, task: Task, call: Call) -> Reply:
         """Run a script or a function; hot. ``call`` runs its commands, and returns errors as replies."""
@@ -107,16 +120,21 @@ class Engine:
         name = task.function or script_digest(task.source)
         return error_reply_of(b"%b script: %b, on %b:%d." % (text, name, chunk, line))
 
-    def check(self, source: bytes) -> None:
-        """Compile a script. Raise RedanError."""
-        result = self._enter(_COMPILE_SCRIPT, Task(source, b"", _NOTHING, _NOTHING), _no_call)
+    def check(self, source: bytes, *, is_library: bool = False) -> None:
+        """Compile a script or a library. Raise RedanError."""
+        entry = _COMPILE_LIBRARY if is_library else _COMPILE_SCRIPT
+        result = self._enter(entry, Task(source, b"", _NOTHING, _NOTHING), _no_call)
         if isinstance(result, ErrorReply):
             raise result.cause
 
-    def load_library(self, source: bytes) -> Library:
-        """Run a library, and return the functions that it registers. Raise RedanError."""
+    def load_library(self, source: bytes, *, is_strict: bool = False) -> Library:
+        """Run a library, and return the functions that it registers. Raise RedanError.
+
+        With ``is_strict``, its top level has no globals except ``redis``, as in Redis.
+        """
         name = library_name(source)
-        result = self._enter(_LOAD_LIBRARY, Task(source, b"", _NOTHING, _NOTHING), _no_call)
+        entry = _LOAD_STRICTLY if is_strict else _LOAD_LIBRARY
+        result = self._enter(entry, Task(source, b"", _NOTHING, _NOTHING), _no_call)
         if isinstance(result, ErrorReply):
             raise result.cause
         if isinstance(result, tuple):
@@ -150,12 +168,12 @@ class Engine:
         result: Any = None
         try:
             try:
-                is_library = entry >= _RUN_FUNCTION
+                is_library = entry not in (_RUN_SCRIPT, _COMPILE_SCRIPT)
                 number = (self._libraries if is_library else self._scripts).get(task.source)
                 if number is None:
                     result = number = self._compile(task.source, is_library)
                 host = self._host
-                if isinstance(number, int) and host is not None and entry != _COMPILE_SCRIPT and not self._killed_with:
+                if isinstance(number, int) and host is not None and entry >= _RUN_SCRIPT and not self._killed_with:
                     self._is_entered = True
                     try:
                         result = host.enter(entry, number, task.function, task.seed, task.keys, task.arguments, call)
@@ -230,6 +248,11 @@ def _adjust(words: list[bytes], _protocol: int) -> Reply:
         return without_tail_calls(words[0])
     except TooManyParameters:
         return None
+
+
+def _clock(_words: list[bytes], _protocol: int) -> Reply:
+    """Return the processor time of the process in microseconds, for ``os.clock``."""
+    return process_time_ns() // 1000
 
 
 def _no_call(_command: list[bytes], _protocol: int) -> Reply:

@@ -290,6 +290,7 @@ static PyObject *pop_reply(lua_State *L, Host *host, int depth) {
 static int call_python(lua_State *L, Host *host, PyObject *function, int protocol) {
     PyObject *reply = hold(L, host, &host->reply, reply_to_arguments(L, host, function, protocol));
     int is_error = has_type(host, reply, ERROR_TYPE);
+    lua_settop(L, 0); /* the arguments may fill all of the stack that a C function can have */
     host->reply_bytes_left = host->limits.used_bytes_max;
     if (is_error) {
         push_line(L, host, reply, "err", 2);

@@ -34,6 +34,7 @@ class LupaHost:
         self._collect_above_bytes = memory_bytes_max // 2
         self._pause_at = float("inf")
         self._is_stopped = False
+        self._first_arguments: tuple[Any, ...] = ()
         self._exception: BaseException | None = None
         lua = self._lua = LuaRuntime(
             encoding=None,
@@ -44,7 +45,8 @@ class LupaHost:
             max_memory=memory_bytes_max + _RESERVE_BYTES,
         )
         bridge = lua.compile(sources[b"lupa_bridge"], name=b"=redan")
-        self._enter, self._unpack = bridge(lua.table_from(sources), self._call_service, self._poll, memory_bytes_max)
+        callbacks = self._call_service, self._add_arguments, self._poll
+        self._enter, self._unpack = bridge(lua.table_from(sources), *callbacks, memory_bytes_max)
 
     @property
     def used_bytes(self) -> int:
@@ -131,8 +133,13 @@ class LupaHost:
             self._fail(exception)
         return not self._is_stopped
 
+    def _add_arguments(self, *arguments: Any) -> None:
+        """Take some of the many arguments of the next ``_call_service``."""
+        self._first_arguments += arguments
+
     def _call_service(self, name: bytes, protocol: int, *arguments: Any) -> Any:
         """Return a reply as a Lua value; for an error, its text and "error"."""
+        arguments, self._first_arguments = self._first_arguments + arguments, ()
         if not self._poll(False):
             return _STOPPED
         try:

@@ -36,6 +36,7 @@ from kvservice.rdb.strings import BadPayload, encoded_string, string_at
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.functions import Library
 from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
+from replication.feature_level import CORRECTED_LEVEL
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
@@ -88,6 +89,10 @@ def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
             raise RequestError(f"Function {taken.decode()} already exists")
 
 
+def _too_many_arguments(args: Args) -> RequestError:
+    return RequestError(f"unknown subcommand or wrong number of arguments for '{args[1].decode()}'. Try FUNCTION HELP.")
+
+
 def _kept(source: bytes, library: Library) -> Args:
     return [KEEP, *record_of(source, library)]
 
@@ -126,6 +131,8 @@ def dump(ctx: Context, _args: Args) -> Reply:
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
     """Forgets all libraries."""
+    if len(args) > 3 and ctx.tables.level >= CORRECTED_LEVEL:
+        raise _too_many_arguments(args)
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
     ctx.tables.of(Libraries).clear()
@@ -190,7 +197,8 @@ def load(ctx: Context, args: Args) -> Work:
             return ErrorReply(error), []
         return name, [_kept(source, answer[0])]
 
-    return Work(arguments=[source], job=Job.LOAD, settle=settle)
+    job = Job.LOAD if ctx.tables.level >= CORRECTED_LEVEL else Job.RESTORE
+    return Work(arguments=[source], job=job, settle=settle)
 
 
 def _described(kept: KeptLibrary, with_code: bool) -> Reply:
@@ -232,7 +240,7 @@ def restore(ctx: Context, args: Args) -> Work:
     """Loads libraries from the bytes of FUNCTION DUMP."""
     policy = args[3].upper() if len(args) > 3 else b"APPEND"
     if len(args) > 4:
-        raise RequestError("unknown subcommand or wrong number of arguments for 'RESTORE'. Try FUNCTION HELP.")
+        raise _too_many_arguments(args)
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     sources = sources_of(args[2])
@@ -249,7 +257,7 @@ def restore(ctx: Context, args: Args) -> Work:
         flushing: list[Args] = [[b"FUNCTION", b"FLUSH"]] if policy == b"FLUSH" else []
         return OK, flushing + [_kept(source, library) for source, library in zip(sources, answer, strict=True)]
 
-    return Work(arguments=sources, job=Job.LOAD, settle=settle)
+    return Work(arguments=sources, job=Job.RESTORE, settle=settle)
 
 
 def _check_unlike(libraries: list[Library]) -> None:

@@ -39,6 +39,8 @@ KILL
     Kill the currently executing Lua script.
 LOAD <script>
     Load a script into the scripts cache without executing it.
+SHOW <sha1>
+    Return the source of a script in the script cache.
 """
 SCRIPT_FLAGS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 READONLY_SCRIPT_FLAGS: Final = f"readonly {SCRIPT_FLAGS}"
@@ -65,7 +67,8 @@ class Job(Enum):
 
     RUN = "run a script or function"
     COMPILE = "compile a script"
-    LOAD = "load libraries of functions"
+    LOAD = "load a library of functions, with the restrictions and the time limit of Redis"
+    RESTORE = "load libraries without these, as earlier versions did"
 
 
 class Work(Struct):
@@ -76,7 +79,7 @@ class Work(Struct):
     """The function of the library ``source`` to run; empty for a script."""
     keys: Sequence[bytes] = ()
     arguments: Sequence[bytes] = ()
-    """For ``Job.LOAD`` the sources of the libraries."""
+    """For ``Job.LOAD`` and ``Job.RESTORE``, the sources of the libraries."""
     read_only: bool = False
     flags: frozenset[str] | None = None
     """The flags that a script or function declares; None for a script without a shebang line."""
@@ -84,7 +87,7 @@ class Work(Struct):
     settle: Callable[[Any], tuple[Reply, list[Args]]] | None = None
     """Turns the Lua engine's answer into the reply, and into writes that are logged after the script's own.
 
-    For ``Job.LOAD`` the answer is a list of ``Library``, or the first error. If None, the answer is the reply."""
+    For libraries, the answer is a list of ``Library``, or the first error. If None, the answer is the reply."""
 
     @property
     def allows_oom(self) -> bool:
@@ -208,6 +211,15 @@ def exists(ctx: Context, args: Args) -> Reply:
     """Tells which scripts are kept."""
     scripts = ctx.tables.of(Scripts)
     return [int(scripts.find(digest) is not None) for digest in args[2:]]
+
+
+@command("script|show sha1", "noscript stale", since="8.0.0", level=3, access="readonly")
+def show(ctx: Context, args: Args) -> Reply:
+    """Returns the source of a cached script."""
+    source = ctx.tables.of(Scripts).find(args[2])
+    if source is None:
+        raise ScriptMissing("No matching script.")
+    return source
 
 
 @command(

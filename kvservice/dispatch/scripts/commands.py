@@ -17,6 +17,7 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import database_of
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long, too_new
+from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.values import cost_of
 from kvservice.observability.stats import Stats
@@ -82,7 +83,7 @@ class _Usage:
         self.is_plain = (
             spec.is_data
             and not (spec.subcommands or spec.check_growth or spec.blocking or "noscript" in spec.flags)
-            and spec.name != "select"
+            and spec.name not in ("select", *SORTS)
         )
         """Whether its name and its size alone say that it may run."""
         self.calls = self.spent_ns = 0
@@ -153,10 +154,10 @@ class ScriptCommands:
             return self._reject(None, UNKNOWN)
         if (error := self._refusal(spec, args)) is not None:
             return self._reject(spec, error)
-        db = self._draft.context.db.index
-        reply = self._run(self._usage_of(spec), args)
+        db = self._draft.context.db
+        reply = self._run(self._usage_of(spec), sort_in_script(db, args) if spec.name in SORTS else args)
         if self._observer is not None:
-            self._observer(db, spec, args)
+            self._observer(db.index, spec, args)
         return reply
 
     def _reject(self, spec: CommandSpec | None, error: RedanError) -> Reply:

@@ -26,6 +26,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import NO_LANE, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.transaction import Transaction
 from kvservice.scripting.engine import Engine, new_engine
 from kvservice.scripting.task import Task
 from kvservice.state_machine.call_modes import Mode
@@ -69,6 +70,8 @@ class ScriptHost:
         self._monitors = monitors
         self._new_call = new_call
         self._session = Session(0, "", "", 0.0)
+        # A script cannot wait, and WAIT answers at once inside a transaction.
+        self._session.transaction = Transaction()
         self.config = replica.config
         replica.router.scripts.attach(self)
 
@@ -123,7 +126,11 @@ class ScriptHost:
         self._session.db = db
         replies = self._replica.machine.call(self._new_call(self._session), spec, [args], Mode.NODE)
         reply = cast("Reply | Pending", replies[0])
-        return ErrorReply(NOT_ALLOWED) if isinstance(reply, Pending) else reply
+        if not isinstance(reply, Pending):
+            return reply
+        known: list[Reply] = []
+        reply.then(known.append)
+        return known[0] if known else ErrorReply(NOT_ALLOWED)
 
     def first_part(self, call: Call, count: int, later: list[Call]) -> Call:
         """Return the first commands of a call as a call. The others, then ``later``, run once these are answered."""

@@ -72,7 +72,9 @@ class ScriptRuns:
         self.running: Args | None = None
         """The command whose Lua code is running."""
         self.started_count = 0
-        """How many such commands have started so far."""
+        """How many such commands have started so far. FUNCTION LOAD counts again when its library is compiled."""
+        self.is_loading = False
+        """Whether FUNCTION LOAD is running the top level of its library."""
         self._replies_bytes_left = 0
 
     def run(self, calls: list[Call], done: list[list[Reply]], *, is_short_of_memory: bool) -> None:
@@ -80,6 +82,7 @@ class ScriptRuns:
         draft, config = self._draft, self._host.config
         spec, args = calls[0].specs[0], calls[0].commands[0]
         admitted_bytes = logged_bytes(args) if spec.is_write and not spec.is_script else 0
+        self._host.engine.set_level(draft.level)
         self.commands.begin_batch(admitted_bytes, is_short_of_memory=is_short_of_memory)
         # No client could be sent more at once.
         self._replies_bytes_left = max(config.script_memory_max, config.output_buffer_bytes_max)
@@ -195,7 +198,7 @@ class ScriptRuns:
         try:
             answer = self._evaluate(session, work) if work.job is RUN else self._examine(work)
         finally:
-            self.running = None
+            self.running, self.is_loading = None, False
         settle: Callable[[object], tuple[Reply, list[Args]]] | None = work.settle
         if settle is None:
             return answer
@@ -223,6 +226,12 @@ class ScriptRuns:
             if work.job is Job.COMPILE:
                 engine.check(work.source)
                 return None
-            return [engine.load_library(source) for source in work.arguments]  # type: ignore[misc]  # not a reply yet
+            if work.job is Job.LOAD:
+                # The time limit does not apply to compiling.
+                engine.check(work.arguments[0], is_library=True)
+                self.started_count += 1
+                self.is_loading = True
+            libraries = [engine.load_library(source, is_strict=self.is_loading) for source in work.arguments]
         except RedanError as error:
             return ErrorReply(error)
+        return libraries  # type: ignore[return-value]  # not a reply yet

@@ -6,7 +6,8 @@ because the scripts have read the state before it. Their replies are sent when t
 nothing, after a ReadIndex round.
 
 A batch that takes long runs in slices. Between them the draft is closed, so reads of other clients go on and see
-committed data. After ``busy_ms`` the node refuses commands as busy, and after ``limit_ms`` the script is killed.
+committed data. After ``busy_ms``, unless that is 0, the node refuses commands as busy. After ``limit_ms`` the script is
+killed.
 
 Guarantees: the calls of a session run and are answered in order. A call that ``drop`` returns has changed nothing.
 Leaves to the caller: proposing nothing while ``take_turn`` says so, and reporting ended batches (dispatch/router).
@@ -37,6 +38,9 @@ POLL_SECONDS: Final = 0.001
 """How often to check whether the log is applied, because nobody reports entries such as a membership change."""
 SLICE_NS_PER_KEY: Final = 10_000
 """Closing and opening the draft takes up to 5 us for each changed key. Slices grow so that this stays a small part."""
+LOAD_MS_MAX: Final = 500
+"""How long the top level of a library may run in FUNCTION LOAD, as in Redis."""
+LOAD_TIMEOUT: Final = "Error registering functions: ERR FUNCTION LOAD timeout"
 
 
 class NotBusy(RequestError):  # noqa: N818 - named like the other errors
@@ -233,9 +237,12 @@ class ScriptScheduler:
             if not self._run_slice(batch, self._slices.resume, length_ns):
                 return
             now_s = self._timers.now()
-            if (now_s - self._script_began[1]) * 1000 >= self.limit_ms:
+            script_ms = (now_s - self._script_began[1]) * 1000
+            if self._runs.is_loading and script_ms >= LOAD_MS_MAX:
+                self._host.engine.kill(ScriptStopped(LOAD_TIMEOUT))
+            elif script_ms >= self.limit_ms:
                 self._host.engine.kill(ScriptStopped(f"the script ran longer than {self.limit_ms} ms"))
-            elif (now_s - began_s) * 1000 >= self.busy_ms:
+            elif 0 < self.busy_ms <= (now_s - began_s) * 1000:
                 self._host.set_busy(True)
             yield self.pause_seconds
 

@@ -102,7 +102,7 @@ def role(call: ServerCall, _args: Args) -> Reply:
 
 
 @command(
-    "wait numreplicas:integer timeout:integer", "noscript", since="3.0.0", group="generic", categories="connection",
+    "wait numreplicas:integer timeout:integer", "", since="3.0.0", group="generic", categories="connection",
     tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
 )  # fmt: skip
 def wait(call: ServerCall, args: Args) -> Reply | Pending:
@@ -121,7 +121,7 @@ def wait(call: ServerCall, args: Args) -> Reply | Pending:
 
 
 @command(
-    "waitaof numlocal:integer numreplicas:integer timeout:integer", "noscript", since="7.2.0", group="generic",
+    "waitaof numlocal:integer numreplicas:integer timeout:integer", "", since="7.2.0", group="generic",
     categories="connection", tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
 )  # fmt: skip
 def waitaof(call: ServerCall, args: Args) -> Reply | Pending:

@@ -1,18 +1,14 @@
 -- JSON as lua-cjson 2.1 reads and writes it; numbers have 14 digits, and what is no UTF-8 passes through.
 --
--- Given: nil, or a function that returns compiled versions of encode and decode for the common cases (lua_codecs.h).
+-- Given: cjson.null; and nil, or a function that returns compiled versions of encode and decode for the common cases
+-- (lua_codecs.h).
 -- Returned: the library, and a function that takes back what its settings were set to.
 
-local compiled_functions = ...
+local null, compiled_functions = ...
 local error, type, next, rawget, select, pcall = error, type, next, rawget, select, pcall
 local tostring, tonumber, setmetatable = tostring, tonumber, setmetatable
 local byte, char, find, format, gsub, sub = string.byte, string.char, string.find, string.format, string.gsub, string.sub
 local concat, floor, huge = table.concat, math.floor, math.huge
-
--- Null is a value that equals itself only and shows as Redis's null pointer does.
-local null = newproxy(true)
-getmetatable(null).__tostring = function() return 'userdata: (nil)' end
-getmetatable(null).__metatable = false
 
 local cjson = {null = null, _NAME = 'cjson', _VERSION = '2.1.0'}
 

@@ -1,15 +1,17 @@
 -- Connects sandbox.lua to Python under lupa. The compiled twin is lua_host.h.
 --
--- Given: the sources of the Lua files, the two callbacks of lupa_host.py, and the memory limit.
+-- Given: the sources of the Lua files, the three callbacks of lupa_host.py, and the memory limit.
 -- Returned: the function that calls an entry of the sandbox, and Lua's unpack.
 
-local sources, call_service, poll, memory_bytes_max = ...
+local sources, call_service, add_arguments, poll, memory_bytes_max = ...
 
 local error, type, select, next, rawget, unpack = error, type, select, next, rawget, unpack
 
 local NO_MEMORY = 'not enough memory'
 local DEPTH_MAX = 350
 local VALUE_BYTES = 40
+-- lupa needs room on the stack besides the arguments, of which a script can have nearly 8,000.
+local ARGUMENTS_AT_ONCE = 4000
 
 local function run_file(name, ...)
   return assert(loadstring(sources[name], '=redan'))(...)
@@ -41,7 +43,12 @@ local function call_python(name, version, ...)
   end
   local value, kind
   if is_valid then
-    value, kind = call_service(name, version, ...)
+    local first = 1
+    while #arguments - first >= ARGUMENTS_AT_ONCE do
+      add_arguments(unpack(arguments, first, first + ARGUMENTS_AT_ONCE - 1))
+      first = first + ARGUMENTS_AT_ONCE
+    end
+    value, kind = call_service(name, version, unpack(arguments, first))
   else
     -- lupa would allocate, unprotected, to pass a table.
     value, kind = call_service(name, version, false)
@@ -66,7 +73,7 @@ function host.pcall(...)
   return (call_python('call', protocol, ...))
 end
 
-for _, name in next, {'log', 'digest', 'adjust'} do
+for _, name in next, {'log', 'digest', 'adjust', 'clock'} do
   host[name] = function(...)
     return (call_python(name, 2, ...))
   end

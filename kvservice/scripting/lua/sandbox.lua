@@ -3,8 +3,8 @@
 -- Guarantees: a script reaches no file, process, module, bytecode or Python object, and leaves nothing behind for the
 -- next one. Tables that all scripts share are behind empty read-only proxies.
 -- Leaves to the host (lua_host.h, or lupa_bridge.lua): the limits of time and memory, and converting values.
--- Given: the sources of the Lua files by name, and `host`: the calls to Python, and replacements for those of Lua's
--- functions that the limits would not reach.
+-- Given: the sources of the Lua files by name, with the Redis version under `version`; and `host`: the calls to Python,
+-- and replacements for those of Lua's functions that the limits would not reach.
 -- Returned: the entries that engine.py calls. Each takes the number of a compiled source, a text, a seed, keys and
 -- arguments. It returns true and a result, or false and {message, chunk name, line}.
 
@@ -18,8 +18,8 @@ local getinfo, floor, match, find, sub, concat = debug.getinfo, math.floor, stri
 local OWN = getinfo(1, 'S').source
 local READONLY = 'Attempt to modify a readonly table'
 local TOO_MANY_PARAMETERS = 'a function of the script has too many parameters'
--- More values than these would not fit on Lua's stack.
-local VALUES_MAX = 7000
+-- The arguments and results of a C function together.
+local VALUES_MAX = 8000
 -- Lua's lexer counts in 32 bits (CVE-2025-46819).
 local SOURCE_BYTES_MAX = 2 ^ 29
 local INT_MAX = 2 ^ 31 - 1
@@ -29,9 +29,15 @@ local function run_file(name, ...)
 end
 
 local binary = run_file('binary')
-local cjson, reset_cjson = run_file('cjson', host.json_functions)
 local cmsgpack = run_file('cmsgpack', binary, host.msgpack_pack, host.msgpack_unpack)
 local struct, bit = run_file('struct', binary), run_file('bit')
+local version = sources.version
+
+-- cjson.new runs this file again, when the real globals are gone.
+local open_cjson = setfenv(assert(loadstring(sources.cjson, OWN)), {
+  error = error, type = type, next = next, rawget = rawget, select = select, pcall = pcall, tostring = tostring,
+  tonumber = tonumber, setmetatable = setmetatable, string = string, table = table, math = math,
+})
 sources = nil
 
 -- An error in the script's line; `level` says how many functions of ours are between, 1 unless told.
@@ -136,13 +142,18 @@ function builtins.unpack(values, first, last)
   if type(values) ~= 'table' then
     type_error(1, 'unpack', 'table', values)
   end
-  if last or first then
-    local from, to = tonumber(first) or 1, tonumber(last) or #values
-    if not (to - from < VALUES_MAX and abs(from) <= INT_MAX and abs(to) <= INT_MAX) then
-      error('too many results to unpack', 2)
-    end
+  if first == nil and last == nil and #values < VALUES_MAX then
+    return unpack(values)
   end
-  return unpack(values, first, last)
+  local from = first == nil and 1 or tonumber(first) or type_error(2, 'unpack', 'number', first)
+  local to = last == nil and #values or tonumber(last) or type_error(3, 'unpack', 'number', last)
+  local room = VALUES_MAX - (last == nil and 2 or 3)
+  if not (to - from < room and abs(from) <= INT_MAX and abs(to) <= INT_MAX) then
+    error('too many results to unpack', 2)
+  elseif last == nil then
+    return unpack(values, from)
+  end
+  return unpack(values, from, to)
 end
 
 -- An error of Redis is a table; scripts that are older than that look for its text.
@@ -182,6 +193,21 @@ end
 
 function builtins.gcinfo()
   return floor(collectgarbage('count'))
+end
+
+-- What this returns can only be read: load_text refuses it. Our own functions are C functions in Redis.
+local function dump_function(...)
+  local value = ...
+  if select('#', ...) == 0 then
+    error("bad argument #1 to 'dump' (function expected, got no value)", 2)
+  elseif type(value) ~= 'function' then
+    type_error(1, 'dump', 'function', value)
+  end
+  local origin = getinfo(value, 'S')
+  if origin.what == 'C' or origin.source == OWN then
+    error('unable to dump given function', 2)
+  end
+  return dump(value)
 end
 
 -- The only place where a script's text is compiled. The only bytecode that is loaded is what Lua has just made of
@@ -288,11 +314,26 @@ local function raise(text)
   error({err = 'ERR ' .. text}, 0)
 end
 
-local redis = {
+local major, minor, patch = match(version, '(%d+)%.(%d+)%.(%d+)')
+
+-- What exists while a library loads, too.
+local constants = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-  REDIS_VERSION = '7.2.0', REDIS_VERSION_NUM = 0x00070200,
+  REDIS_VERSION = version, REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
 }
+
+-- pairs() lists the fields of Redis only, so these are found through __index. The version is that of the first Valkey.
+local OF_VALKEY = {SERVER_NAME = 'redan', VALKEY_VERSION = '7.2.5', VALKEY_VERSION_NUM = 0x00070205}
+
+local function joined(own, others)
+  for name, value in next, others do
+    own[name] = value
+  end
+  return own
+end
+
+local REPLICATION_FLAGS = {REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3}
+local redis = joined(joined({}, constants), REPLICATION_FLAGS)
 
 redis.call, redis.pcall = host.call, host.pcall
 
@@ -376,10 +417,7 @@ function redis.acl_check_cmd(...)
 end
 
 -- Functions have the calls above; scripts have these too.
-local redis_of_scripts = {}
-for name, value in next, redis do
-  redis_of_scripts[name] = value
-end
+local redis_of_scripts = joined({}, redis)
 function redis_of_scripts.replicate_commands()
   return true
 end
@@ -391,17 +429,38 @@ end
 
 -- Globals ----------------------------------------------------------------------------------------------------------
 
-for _, name in next, {'encode_sparse_array', 'encode_max_depth', 'decode_max_depth', 'encode_number_precision',
-                      'encode_keep_buffer', 'encode_invalid_numbers', 'decode_invalid_numbers'} do
-  local set = cjson[name]
-  cjson[name] = function(...)
-    is_cjson_set = true
-    return set(...)
+-- Null is a value that equals itself only and shows as Redis's null pointer does.
+local null = newproxy(true)
+getmetatable(null).__tostring = function() return 'userdata: (nil)' end
+getmetatable(null).__metatable = false
+
+local CJSON_SETTINGS = {
+  'encode_sparse_array', 'encode_max_depth', 'decode_max_depth', 'encode_number_precision', 'encode_keep_buffer',
+  'encode_invalid_numbers', 'decode_invalid_numbers',
+}
+
+-- Returns a cjson library with settings of its own, and the function that resets them.
+local function new_cjson()
+  local library, reset = open_cjson(null, host.json_functions)
+  for _, name in next, CJSON_SETTINGS do
+    local set = library[name]
+    library[name] = function(...)
+      is_cjson_set = true
+      return set(...)
+    end
   end
+  function library.new()
+    return (new_cjson())
+  end
+  return library, reset
 end
 
-builtins.string = shared(chosen(string, 'byte char find format gfind gmatch gsub len lower match rep reverse sub upper',
-  host.string))
+local cjson, reset_cjson = new_cjson()
+
+local strings = chosen(string, 'byte char find format gfind gmatch gsub len lower match rep reverse sub upper', host.string)
+strings.dump = dump_function
+builtins.string = shared(strings)
+builtins.os = shared({clock = function() return host.clock(0) / 1e6 end})
 builtins.table = shared(chosen(table, 'concat foreach foreachi getn insert maxn remove setn sort', host.table))
 builtins.coroutine = shared(chosen(coroutine, 'create resume running status wrap yield', host.coroutine))
 builtins.math = shared(mathematics)
@@ -409,17 +468,16 @@ builtins.cjson, builtins.cmsgpack = shared(cjson), shared(cmsgpack)
 builtins.struct, builtins.bit = shared(struct), shared(bit)
 
 local function globals_with(own)
-  for name, value in next, builtins do
-    own[name] = value
-  end
-  local environment = shared(own, missing_global)
+  local environment = shared(joined(own, builtins), missing_global)
   own._G = environment
   add_loaders(own, environment)
   return own, environment
 end
 
-local script_globals, script_environment = globals_with({redis = shared(redis_of_scripts)})
-local function_globals, function_environment = globals_with({redis = false})
+-- `server` is Valkey's name for `redis`.
+redis_of_scripts = shared(redis_of_scripts, OF_VALKEY)
+local script_globals, script_environment = globals_with({redis = redis_of_scripts, server = redis_of_scripts})
+local function_globals, function_environment = globals_with({redis = false, server = false})
 
 local of_strings = getmetatable('')
 of_strings.__index = contents_of[builtins.string]
@@ -465,7 +523,10 @@ end
 
 local function text_of(problem)
   if type(problem) ~= 'table' then
-    return 'ERR ' .. tostring(problem)
+    -- Lua names the line that called a failed C function. If that is one of ours, the script's line is more useful.
+    local chunk = match(error_source or '', '^@(.*)')
+    local reason = chunk and type(problem) == 'string' and match(problem, '^redan:%d+: (.*)')
+    return 'ERR ' .. (reason and chunk .. ':' .. error_line .. ': ' .. reason or tostring(problem))
   end
   local text = rawget(problem, 'err')
   if type(text) == 'string' or type(text) == 'number' then
@@ -497,7 +558,7 @@ end
 
 -- Libraries of functions ---------------------------------------------------------------------------------------------
 
--- What the library that is being loaded has registered: name, callback, description and flags of each.
+-- What the library that is being loaded has registered: name, callback, description and flags of each. Else nil.
 local registered
 
 local function register(name, callback, description, flags)
@@ -560,15 +621,12 @@ local function register_named(named)
   register(name, callback, description, flags or '')
 end
 
-local redis_while_loading = {log = redis.log}
-for name, value in next, redis do
-  if type(value) ~= 'function' then
-    redis_while_loading[name] = value
-  end
-end
+local redis_while_loading = joined(joined({log = redis.log}, constants), OF_VALKEY)
 function redis_while_loading.register_function(...)
   local count, name, callback = select('#', ...), ...
-  if count == 1 then
+  if not registered then
+    raise('redis.register_function can only be called on FUNCTION LOAD command')
+  elseif count == 1 then
     return register_named(name)
   elseif count ~= 2 then
     raise('wrong number of arguments to redis.register_function')
@@ -580,43 +638,58 @@ function redis_while_loading.register_function(...)
   register(name, callback, nil, '')
 end
 
-local redis_of_functions = shared(redis)
-redis_while_loading = shared(redis_while_loading, missing_global)
+local redis_of_functions = shared(redis, OF_VALKEY)
 
+-- FUNCTION LOAD gives a library nothing but this, as Redis does. Earlier versions of Redan gave it all globals, so a
+-- library that is called or restored still gets them.
+local strict_redis = shared(joined({}, redis_while_loading), missing_global)
+local strict_environment = shared({redis = strict_redis, server = strict_redis}, missing_global)
+redis_while_loading = shared(joined(redis_while_loading, REPLICATION_FLAGS), missing_global)
+
+-- Returns true and what the library has registered, or false and its error.
 local function register_all(library)
   registered = {}
-  function_globals.redis = redis_while_loading
+  function_globals.redis, function_globals.server = redis_while_loading, redis_while_loading
   local ok, problem = xpcall(library, on_error)
-  function_globals.redis = redis_of_functions
-  return ok, problem
+  function_globals.redis, function_globals.server = redis_of_functions, redis_of_functions
+  local functions = registered
+  registered = nil
+  return ok, ok and functions or problem
 end
 
 -- The result has the name, description and flags of each function.
 local function load_library(number)
   begin(0)
-  local ok, problem = register_all(compiled_sources[number])
+  local ok, functions = register_all(compiled_sources[number])
   if not ok then
-    return finish(ok, problem)
+    return finish(ok, functions)
   end
   local details = {}
-  for position = 1, #registered do
-    local each = registered[position]
+  for position = 1, #functions do
+    local each = functions[position]
     details[position] = {each.name, each.description or false, each.flags}
   end
   return true, details
 end
 
+local function load_strictly(number)
+  setfenv(compiled_sources[number], strict_environment)
+  local ok, result = load_library(number)
+  setfenv(compiled_sources[number], function_environment)
+  return ok, result
+end
+
 -- The library is loaded anew, so that its variables begin alike on every node and after every start.
 local function run_function(number, name, seed, keys, arguments)
   begin(seed)
-  local ok, value = register_all(compiled_sources[number])
+  local ok, functions = register_all(compiled_sources[number])
   if not ok then
-    return finish(ok, value)
+    return finish(ok, functions)
   end
   local callback
-  for position = 1, #registered do
-    if registered[position].name == name then
-      callback = registered[position].callback
+  for position = 1, #functions do
+    if functions[position].name == name then
+      callback = functions[position].callback
     end
   end
   if not callback then
@@ -632,4 +705,4 @@ for name in next, globals do
 end
 globals.debug = false
 
-return {compile_script, compile_library, run_script, run_function, load_library}
+return {compile_script, compile_library, run_script, run_function, load_library, load_strictly}

@@ -66,6 +66,32 @@ def test_what_fails_while_functions_are_registered_fails_the_library(engine: Eng
     assert refused.value.text.startswith("Error registering functions: ERR " + REGISTERING[body])
 
 
+@pytest.mark.parametrize("name", ["math", "string", "cjson", "os", "pairs", "pcall", "_G", "redis.REPL_ALL"])
+def test_a_library_that_uses_a_global_while_it_loads_is_refused_but_runs_if_stored(engine: Engine, name: str) -> None:
+    source = b"#!lua name=a\nlocal x = %b redis.register_function('f', function() return x and math.floor(1.5) end)"
+    source %= name.encode()
+    with pytest.raises(RequestError) as refused:
+        engine.load_library(source, is_strict=True)
+    assert refused.value.text == (
+        "Error registering functions: ERR user_function:2: Script attempted to access nonexistent global variable "
+        f"'{name.removeprefix('redis.')}'"
+    )
+    assert engine.load_library(source).name == b"a"
+    assert run(engine, source, b"f") == 1
+
+
+def test_a_library_may_use_the_names_of_valkey(engine: Engine) -> None:
+    source = b"#!lua name=a\nserver.register_function('f', function() return server.call(string.upper('ping')) end)"
+    assert engine.load_library(source, is_strict=True).name == b"a"
+    assert run(engine, source, b"f", call=b"v") == b"v"
+
+
+def test_a_function_cannot_register_another_through_what_it_kept_from_loading(engine: Engine) -> None:
+    source = b"#!lua name=a\nlocal add = redis.register_function add('f', function() add('g', type) end)"
+    reply = run(engine, source, b"f")
+    assert reply.text.startswith(b"ERR redis.register_function can only be called on FUNCTION LOAD command")
+
+
 def test_a_function_gets_its_keys_and_arguments_and_may_run_commands(engine: Engine) -> None:
     assert run(engine, NAMED, b"g", keys=(b"k",)) == [b"k", b"a"]
     calling = b"#!lua name=lib\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)"

@@ -10,7 +10,9 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, PONG, Reply, Verbatim
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.errors import OutcomeUnknown
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
 from tests.harness.scripts import SESSIONS, possible, replies_to, scripts_in, server_of, steps_of
@@ -35,6 +37,7 @@ class Talk:
 
     def __init__(self) -> None:
         self.bench = Bench()
+        self.bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.peer = self.bench.peer()
 
     def send(self, commands: list[list[bytes]]) -> list[bytes]:

@@ -13,7 +13,7 @@ from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Verbatim
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.libraries import Libraries
-from kvservice.state_machine.tables.registry import StateTables
+from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.resp2 import bulk_of
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
@@ -187,3 +187,50 @@ def test_function_stats_tells_what_runs(bench: Bench) -> None:
     bench.end_round()
     assert texts(peer.taken()) == ["ERR Script killed by user with FUNCTION KILL."]
     assert ask(bench, "FUNCTION", "KILL") == "NOTBUSY No scripts in execution right now."
+
+
+LENIENT = "#!lua name=old\nlocal floor = math.floor redis.register_function('f', function() return floor(2.5) end)"
+
+
+def test_a_library_that_an_earlier_version_loaded_runs_and_is_restored_though_load_refuses_it(bench: Bench) -> None:
+    assert ask(bench, "FUNCTION", "LOAD", LENIENT) == b"old"
+    assert ask(bench, "FUNCTION", "FLUSH", "sync", "x") == "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"
+    bench.machine.tables.of(FeatureLevel).raise_to(3)
+    assert "nonexistent global variable 'math'" in ask(bench, "FUNCTION", "LOAD", "REPLACE", LENIENT)
+    assert ask(bench, "FCALL", "f", "0") == 2
+    assert ask(bench, "FUNCTION", "RESTORE", ask(bench, "FUNCTION", "DUMP"), "FLUSH") == OK
+    assert ask(bench, "FCALL", "f", "0") == 2
+
+
+def test_a_library_that_loads_for_half_a_second_is_refused_and_other_writes_go_on(bench: Bench) -> None:
+    bench.machine.tables.of(FeatureLevel).raise_to(3)
+    scheduler, loader, writer = bench.replica.router.scripts, bench.peer(), bench.peer()
+    scheduler.is_slice_over, scheduler.pause_seconds = lambda: True, 0.001
+    bench.connections.submit(loader, [[b"FUNCTION", b"LOAD", b"#!lua name=z\nwhile true do end"]], None)
+    bench.turn()
+    bench.send(writer, "SET a 1")
+    for now_s, is_running in (0.0, True), (0.499, True), (0.501, False):
+        bench.now_s = now_s
+        for _ in range(30):
+            bench.fire_timers()
+        assert scheduler.is_running == is_running
+    bench.turn()
+    bench.end_round()
+    bench.commit()
+    assert texts(loader.taken()) == ["ERR Error registering functions: ERR FUNCTION LOAD timeout"]
+    assert writer.taken() == [OK]
+    scheduler.is_slice_over = lambda: False
+    assert ask(bench, "EVAL", "return 1", "0") == 1
+
+
+def test_every_node_gets_the_same_reply_for_the_sort_of_a_script(bench: Bench) -> None:
+    ask(bench, "SADD", "s", "b", "a", "aa", "c")
+    assert ask(bench, "EVAL", "return redis.call('SORT', 's', 'BY', 'nosort')", "0") == [b"a", b"aa", b"b", b"c"]
+    assert replica_of(bench).digests.value == bench.machine.digests.value
+
+
+@pytest.mark.parametrize("level", [2])
+def test_a_script_sees_the_version_that_info_reports(bench: Bench, level: int) -> None:
+    bench.machine.reported_level = level
+    source = "return redis.call('INFO', 'server'):match('redis_version:([%d.]+)') == redis.REDIS_VERSION"
+    assert ask(bench, "EVAL", source, "0") == 1

@@ -73,6 +73,9 @@ class HeldEngine:
     def check(self, source):
         assert source in BODIES
 
+    def set_level(self, level):
+        """Do nothing: these scripts do not ask for the version."""
+
     def kill(self, error):
         self._error = error
 

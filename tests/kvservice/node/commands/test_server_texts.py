@@ -240,7 +240,7 @@ def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, o
         ours[1] = real[1]
     assert ours[:2] == real[:2]
     flags = {*parts_of(real[2])}
-    if b"+blocking\r\n" in flags:
+    if b"+blocking\r\n" in flags or spec.name in ("wait", "waitaof"):
         flags.discard(b"+noscript\r\n")  # since 7.2 scripts may call what waits, and it does not wait there
     assert {*parts_of(ours[2])} == flags
     assert ours[3:6] == real[3:6]
