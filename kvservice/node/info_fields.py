@@ -23,8 +23,8 @@ from kvservice.node.acl.checks import CHANNEL as OF_CHANNEL
 from kvservice.node.acl.checks import COMMAND, KEY
 from kvservice.node.acl.log import AUTH
 from kvservice.node.cluster_shape import followers, is_clustered, shard_id
-from kvservice.node.commands.connection import REDIS_VERSION
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
+from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
 from persistence.compiled import implementation
 
@@ -84,7 +84,7 @@ def _processor(name: str, who: int) -> list[Figure]:
 
 FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "Server": [
-        Figure("redis_version", lambda _: REDIS_VERSION),
+        Figure("redis_version", lambda r: redis_version(r.node.machine.level)),
         Figure("redan_version", lambda _: REDAN_VERSION),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),

@@ -90,7 +90,7 @@ def test_info_parses_and_counts_what_was_sent(client: redis.Redis) -> None:
         client.set("counted", number)
         client.get("counted")
     told = client.info("all")
-    assert told["redis_version"].startswith("7.2.")
+    assert told["redis_version"].startswith("7.4.")
     assert told["cmdstat_set"]["calls"] == told["cmdstat_get"]["calls"] == told["keyspace_hits"] == 5
     assert told["latency_percentiles_usec_set"]["p50"] > 0
     assert (told["role"], told["loading"], told["raft_role"]) == ("master", 0, "leader")

@@ -6,21 +6,18 @@ Reference: the Redis command pages of the connection group; texts of redis-serve
 
 from __future__ import annotations
 
-from typing import Final
-
 from kvservice.commands.base.arguments import NOT_AN_INTEGER, SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, WrongPassword
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
+from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import OK, PONG, ErrorReply, Pending, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
 from kvservice.state_machine.context import Context
 
-REDIS_VERSION: Final = "7.2.5"
-"""The Redis version whose behaviour Redan follows. Clients decide by it which commands they may send."""
 _AT_ANY_TIME = "noscript loading stale fast no_auth allow_busy"
 
 command = CommandGroup("connection", plane=Plane.SERVER)
@@ -119,7 +116,7 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
     session.update_flags()
     return {
         b"server": b"redis",
-        b"version": REDIS_VERSION.encode(),
+        b"version": redis_version(call.node.machine.level).encode(),
         b"proto": protocol,
         b"id": session.id,
         b"mode": b"cluster" if is_clustered(call.node) else b"standalone",

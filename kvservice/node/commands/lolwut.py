@@ -17,8 +17,8 @@ from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.node.commands.connection import REDIS_VERSION
 from kvservice.node.ports import ServerCall
+from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import Reply, Verbatim
 from kvservice.protocol.table import Args, Plane
 
@@ -84,7 +84,7 @@ def town(columns: int, rows: int) -> str:
 
 
 @command("lolwut [VERSION=version:integer]", "readonly fast", since="5.0.0")
-def lolwut(_call: ServerCall, args: Args) -> Reply:
+def lolwut(call: ServerCall, args: Args) -> Reply:
     """Shows the version, or draws something."""
     drawing = ""
     if len(args) > 2 and args[1].upper() == b"VERSION":
@@ -93,4 +93,4 @@ def lolwut(_call: ServerCall, args: Args) -> Reply:
             drawing = squares(*_sizes(args[3:], SQUARES)) + "\n\n"
         elif version == 6:
             drawing = town(*_sizes(args[3:], TOWN)) + "\n\n"
-    return Verbatim(f"{drawing}Redis ver. {REDIS_VERSION}\n".encode())
+    return Verbatim(f"{drawing}Redis ver. {redis_version(call.node.machine.level)}\n".encode())

@@ -63,6 +63,7 @@ def test_a_key_with_the_name_of_a_new_option_is_not_refused(bench: Bench) -> Non
         "ZUNIONSTORE d 1 z AGGREGATE COUNT",
         "ZINTERSTORE d 1 z AGGREGATE COUNT",
         "ZSCAN z 0 MATCH * NOSCORES",
+        "HSCAN h 0 novalues",
     ],
 )
 def test_a_new_option_that_an_older_member_lets_through_is_the_syntax_error_of_the_release(line: str) -> None:
@@ -102,3 +103,11 @@ def test_an_acl_rule_needs_level_3_exactly_if_the_release_lacks_its_command() ->
 def test_acl_setuser_with_a_newer_command_changes_nothing_until_the_level_is_reached(bench: Bench) -> None:
     assert "newer version" in str(texts(run(bench, "ACL SETUSER app on +delex")))
     assert bench.payloads() == []
+
+
+@pytest.mark.parametrize(("level", "version"), [(2, b"7.2.5"), (3, b"7.4.5")])
+def test_the_version_is_that_of_the_commands_that_work(bench: Bench, level: int, version: bytes) -> None:
+    bench.machine.reported_level = level
+    hello, info = run(bench, "HELLO", "INFO server")
+    assert hello[b"version"] == version
+    assert b"redis_version:%b\r\n" % version in info.text

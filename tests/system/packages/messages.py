@@ -14,15 +14,12 @@ from typing import Any, Final
 import redis
 from celery import Celery
 from redis.cache import CacheConfig
-from redis.connection import CacheProxyConnection
 from rounds import Tally
 
 HOST, PORT = sys.argv[1], int(sys.argv[2])
 WAIT_S: Final = 60
 KEYS: Final = 5
 
-# The package wants a server that calls itself 7.4, which has no other CLIENT TRACKING than 7.2.
-CacheProxyConnection.MIN_ALLOWED_VERSION = "7.2.0"
 writer: Any = redis.Redis(host=HOST, port=PORT, decode_responses=True)
 reader: Any = redis.Redis(host=HOST, port=PORT, decode_responses=True, protocol=3, cache_config=CacheConfig())
 subscriber: Any = writer.pubsub(ignore_subscribe_messages=True)

@@ -59,7 +59,7 @@ def test_hello_answers_who_serves() -> None:
     caller = Caller()
     reply = caller.map("HELLO 3 SETNAME worker")
     assert reply[b"server"] == b"redis"
-    assert reply[b"version"] == b"7.2.5"
+    assert reply[b"version"] == b"7.4.5"
     assert reply[b"proto"] == 3
     assert reply[b"id"] == caller.session.id
     assert (reply[b"mode"], reply[b"role"], reply[b"modules"]) == (b"standalone", b"master", [])

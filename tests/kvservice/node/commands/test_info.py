@@ -91,7 +91,7 @@ def test_the_server_says_what_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.node.info_sample.time.time", lambda: now_s)
     caller.node.started_s = now_s - 90_000
     told = fields(caller)
-    assert told["redis_version"].startswith("7.2.")
+    assert told["redis_version"].startswith("7.4.")
     assert re.fullmatch(r"\d+\.\d+.*|unknown", told["redan_version"])
     assert (told["process_id"], told["tcp_port"], told["run_id"]) == (str(os.getpid()), "7001", "ab" * 20)
     assert told["uptime_in_seconds"] == "90000"

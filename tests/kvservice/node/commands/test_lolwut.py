@@ -18,7 +18,7 @@ def lines_of(words: str) -> list[str]:
 @pytest.mark.parametrize("words", ["", "VERSION 7", "VERSION"])
 def test_the_version_is_all_that_is_answered_by_default(words: str) -> None:
     [line] = lines_of(words)
-    assert line.startswith("Redis ver. 7.2")
+    assert line.startswith("Redis ver. 7.4")
 
 
 @pytest.mark.parametrize("version", [5, 6])
