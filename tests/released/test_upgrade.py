@@ -82,7 +82,7 @@ def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path)
 
 
 @pytest.mark.slow
-def test_a_rule_for_a_new_command_waits_until_every_node_can_read_it(tmp_path):
+def test_new_rules_options_and_commands_wait_until_every_node_can_read_them(tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user app on >secret ~* +get +sentinel\n")
     cluster = ClusterProcesses(tmp_path, 3)
@@ -94,7 +94,17 @@ def test_a_rule_for_a_new_command_waits_until_every_node_can_read_it(tmp_path):
         with pytest.raises(redis.ResponseError, match="needs every member of the cluster to run a newer"):
             cluster["n2"].client().execute_command("ACL", "SETUSER", "other", "+sentinel")
         assert old.client().acl_users() == ["default"]
+        swap = ("SET", "lock", "you", "IFEQ", "me")
+        assert new.client().set("lock", "me")
+        for node in (old, new):
+            for command in (swap, ("DELEX", "lock"), ("EVAL", "return redis.call('DELEX', 'lock')", 0)):
+                with pytest.raises(redis.ResponseError):
+                    node.client().execute_command(*command)
+            assert node.client().get("lock") == b"me"
+            assert node.client().info("server")["redis_version"] == "7.2.5"
         old.stop()
         TODAY.is_run_by(old)
         old.start()
         cluster.until(lambda: old.client().acl_users() == ["app", "default"], "the file is loaded")
+        assert old.client().execute_command(*swap)
+        assert old.client().info("server")["redis_version"] == "7.4.5"

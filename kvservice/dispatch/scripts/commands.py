@@ -23,7 +23,8 @@ from kvservice.keyspace.values import cost_of
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, SizeOf
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, SizeOf, unknown_command
+from kvservice.protocol.unsupported_types import unsupported_type
 from kvservice.settings.config import Config
 from kvservice.state_machine.draft import Draft
 from persistence.compiled import load
@@ -151,7 +152,7 @@ class ScriptCommands:
         if spec is not None and spec.subcommands and len(args) > 1:
             spec = spec.subcommands.get(args[1].upper())
         if spec is None:
-            return self._reject(None, UNKNOWN)
+            return self._reject(None, unknown_command(args) if unsupported_type(args[0]) else UNKNOWN)
         if (error := self._refusal(spec, args)) is not None:
             return self._reject(spec, error)
         db = self._draft.context.db

@@ -22,7 +22,7 @@ from tests.kvservice.fake_node import Bench, texts
 )
 def test_the_refusal_names_the_type(name: str, kind: str) -> None:
     bench, refusal = Bench(), f"ERR unknown command '{name}': Redan does not support {kind}"
-    assert texts(run(bench, f"{name} k v")) == [refusal]
+    assert texts(run(bench, f"{name} k v", f"EVAL return(redis.pcall('{name}','k')) 0")) == [refusal, refusal]
     assert run(bench, f"COMMAND INFO {name}", "MODULE LIST") == [[None], []]
 
 

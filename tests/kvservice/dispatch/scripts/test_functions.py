@@ -229,7 +229,7 @@ def test_every_node_gets_the_same_reply_for_the_sort_of_a_script(bench: Bench) -
     assert replica_of(bench).digests.value == bench.machine.digests.value
 
 
-@pytest.mark.parametrize("level", [2])
+@pytest.mark.parametrize("level", [2, 3])
 def test_a_script_sees_the_version_that_info_reports(bench: Bench, level: int) -> None:
     bench.machine.reported_level = level
     source = "return redis.call('INFO', 'server'):match('redis_version:([%d.]+)') == redis.REDIS_VERSION"

@@ -90,8 +90,10 @@ UNLIKE_REDIS = [
     "SPOP set 99999",
     "XPENDING stream busy - + 99999",
     "XINFO STREAM stream FULL COUNT 0",
+    f"MSETEX {SIZE} {PAIRS} PX 5000",
+    f"MSETEX {SIZE} {PAIRS.replace('m', 'new')} NX KEEPTTL",
 ]
-"""The same, with chance or times in the reply."""
+"""The same, with chance or times in the reply, or unknown to Redis 7.0."""
 
 
 def commands() -> list[list[bytes]]:

@@ -44,7 +44,7 @@ def run_ahead(bench: Bench, peer: Peer) -> None:
         next_slices(bench)
 
 
-@pytest.mark.parametrize("line", AHEAD, ids=short)
+@pytest.mark.parametrize("line", [*AHEAD, "ZUNIONSTORE to 2 zset zset2 AGGREGATE COUNT"], ids=short)
 def test_others_go_on_and_the_result_is_that_of_the_entry(bench: Bench, line: str) -> None:
     peer, listener = bench.peer(), bench.peer()
     at_once(bench, "CONFIG SET notify-keyspace-events KA")

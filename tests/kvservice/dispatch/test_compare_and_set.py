@@ -1,0 +1,42 @@
+"""The newer string commands under the limits of a node, and repeated with a request id."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.internal.request_ids import GROWING
+from kvservice.protocol.encoding import encode_resp3
+from kvservice.state_machine.tables.registry import FeatureLevel
+from tests.kvservice.dispatch.scripts.test_scripts_in_use import run
+from tests.kvservice.fake_node import Bench, texts
+
+
+def bench_with(**settings: object) -> Bench:
+    bench = Bench(**settings)
+    bench.machine.tables.of(FeatureLevel).raise_to(3)
+    return bench
+
+
+def test_the_limit_on_keys_holds_for_the_keys_of_msetex_and_not_for_its_values() -> None:
+    long = "x" * 101
+    replies = run(bench_with(key_bytes_max=100), f"MSETEX 2 a {long} b 2", f"MSETEX 2 c 1 {long} 2", "EXISTS c")
+    assert texts(replies) == [1, "ERR key is 101 bytes long, allowed are 0..100 (key-bytes-max)", 0]
+
+
+@pytest.mark.parametrize("release", ["DELEX lock IFEQ me", "DELIFEQ lock me"])
+def test_a_full_node_refuses_what_may_add_memory_but_releases_a_lock(release: str) -> None:
+    bench = bench_with()
+    run(bench, "SET lock me")
+    run(bench, "CONFIG SET maxmemory 1")
+    refused = texts(run(bench, "SET lock you IFEQ me", "MSETEX 1 a 1", "INCREX n"))
+    assert [text.split()[0] for text in refused] == ["OOM"] * 3
+    assert run(bench, release) == [1]
+
+
+def test_a_repeated_increx_answers_the_same_digits() -> None:
+    bench = bench_with()
+    peer = bench.peer()
+    peer.is_trusted = True
+    for _ in range(2):
+        replies = bench.run(peer, f"{GROWING.decode()} request INCREX n BYFLOAT 9007199254740993")
+        assert encode_resp3(replies) == b"*2\r\n,9007199254740993\r\n,9007199254740993\r\n"
