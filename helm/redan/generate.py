@@ -36,6 +36,7 @@ OWNED = {
     "shutdown_timeout_seconds",
     "tls_auth_clients",
     "aclfile",
+    "acl_users",
     "admin_hosts",
     "cluster_name",
     "peer_alias_domain",

@@ -31,12 +31,15 @@ _WORDS: Final[Mapping[str, Mapping[str, str]]] = {
     "loglevel": {"verbose": "info", "notice": "info", "nothing": "error"},
     "appendfsync": {"everysec": "interval", "no": "os"},
 }
+_VALKEY_NAMES: Final[Mapping[str, str]] = {
+    "commandlog-execution-slower-than": "slowlog-log-slower-than",
+    "commandlog-slow-execution-max-len": "slowlog-max-len",
+}
 _ANY_HOSTS: Final[Mapping[str, str]] = {"*": "0.0.0.0", "::*": "::"}
 _NO_REPLICA: Final = "this node would take writes and follow nobody; `redan import redis://…` follows a Redis"
 _NO_CIPHERS: Final = "ciphers cannot be chosen; remove the line to accept the defaults"
 _REFUSED: Final[Mapping[str, str]] = {
     "rename-command": "commands cannot be renamed or hidden; deny them to users in an aclfile (-flushall)",
-    "user": "users are not read from this file; move these lines to a file that `aclfile` names",
     "replicaof": _NO_REPLICA,
     "slaveof": _NO_REPLICA,
     "sentinel": "this is the file of a Sentinel; a cluster elects its leader without one",
@@ -54,6 +57,7 @@ _WARNINGS: Final[Mapping[str, str]] = {
     "logfile": "the log goes to standard error",
     "loadmodule": "there are no modules",
     "notify-keyspace-events": "set it once with CONFIG SET; the cluster keeps it",
+    "tls-auth-clients-user": "a certificate does not log a client in; clients have to send AUTH",
     "tls-replication": _PEER_TLS,
     "tls-cluster": _PEER_TLS,
     "min-replicas-to-write": _MAJORITY,
@@ -78,7 +82,9 @@ class _Translation:
         self._path = path
         self._has_resp_flag = has_resp_flag
         self._conf = RedisConf(path)
-        self._last = {OLD_NAMES.get(directive.name, directive.name): directive for directive in self._conf.directives}
+        aliases = {**OLD_NAMES, **_VALKEY_NAMES}
+        self._last = {aliases.get(directive.name, directive.name): directive for directive in self._conf.directives}
+        has_users = self._last.pop("user", None) is not None
         self._unused: list[str] = []
         self._notes: list[str] = []
         # Without `port` and `bind`, Redis listens on 6379 of every address.
@@ -88,6 +94,8 @@ class _Translation:
                 self._sort(name, directive)
             except ConfigError as error:
                 self.problems += error.problems
+        if has_users:
+            self._take_users([directive for directive in self._conf.directives if directive.name == "user"])
         self._fit_output_buffer()
 
     def notes(self, loaded: Loaded) -> Iterator[str]:
@@ -149,11 +157,29 @@ class _Translation:
             raise directive.refusal("a password cannot begin or end with a blank")
         if setting.kind == "choice":
             value = _WORDS.get(directive.name, {}).get(value.lower(), value.lower())
+            if value.endswith("-lrm"):
+                value = value.removesuffix("m") + "u"
+                self._notes.append(f"{directive.where}: taken as {value}: reading a key counts as a use too")
         elif setting.kind == "directory":
             value = str(self._conf.directory)
         elif setting.kind == "file" and value:
             value = str(self._conf.directory / value)
         self._set(field, value, directive)
+
+    def _take_users(self, lines: list[Directive]) -> None:
+        from kvservice.cli.redis_conf_users import declared_users  # imported late, because it needs all commands
+
+        password = self.settings.get("requirepass")
+        try:
+            users = declared_users(lines, "" if password is None else str(password.value))
+        except ConfigError as error:
+            self.problems += error.problems
+            return
+        if password is not None and users.overrides_password:
+            del self.settings["requirepass"]
+            self._notes.append(f"{password.where}: not taken: as in Redis, `user default` has replaced this password")
+        if not (users.are_default and self._text("aclfile", "")):
+            self._set("acl_users", users.text, lines[0])
 
     def _take_port(self, directive: Directive) -> None:
         text = directive.value
@@ -218,7 +244,7 @@ def _refuse_misspelt(directive: Directive) -> None:
     """Reject a near miss of a significant name. Other unknown names are allowed; they may be from a newer Redis."""
     if any(directive.name in known for known in (TUNING, FIXED, _REFUSED, _WARNINGS)):
         return
-    names = [*REDIS_SETTINGS, *_REFUSED, "include"]
+    names = [*REDIS_SETTINGS, *_REFUSED, "include", "user"]
     names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
     if near := difflib.get_close_matches(directive.name, names, n=1, cutoff=MISSPELT_SIMILARITY_MIN):
         raise directive.refusal(f"no such directive; did you mean {near[0]}?")
@@ -229,7 +255,7 @@ def _has_effect(directive: Directive) -> bool:
     text = " ".join(directive.arguments).lower()
     if directive.name == "tls-protocols" and text:
         return not {"tlsv1.2", "tlsv1.3"} <= set(text.split())
-    return text not in ("", "no", "0", "no one")
+    return text not in ("", "no", "0", "no one", "off")
 
 
 def _is_local(host: str) -> bool:

@@ -4,7 +4,8 @@ Users are replicated through the log, but a node must authenticate clients befor
 copy of the newest users in its data directory, and uses that copy until the applied log has caught up with it.
 
 ``USERS`` also has a fingerprint of the aclfile as this node last read it. Only a change of that file replaces the
-cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER.
+cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER. The setting
+``acl_users`` is like an aclfile that is read only at startup.
 
 Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node.
 Layout of ``USERS``: the fields of ``Kept`` in MessagePack. The file may be deleted.
@@ -26,7 +27,7 @@ import msgspec
 from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
-from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable
+from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, users_of
 from kvservice.node.acl.rules import User
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -82,16 +83,17 @@ class UserFiles:
         if self._aclfile is not None:
             rights.file = self
             users = read_users(replica.table, self._aclfile, takes_damaged=True)
-            if users and fingerprint(users) != self._seen:
-                self._at_start = users
-                rights.expect(users)
+        else:
+            users = users_of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
+        if users and fingerprint(users) != self._seen:
+            self._at_start = users
+            rights.expect(users)
 
     def start(self) -> None:
         """Start maintaining the copy and watching the aclfile."""
         self._spawn(self._keep())
         self._spawn(self._forget_lost_copy())
-        if self._aclfile is not None:
-            self._spawn(self._watch(self._aclfile))
+        self._spawn(self._watch(self._aclfile))
 
     def stop(self) -> None:
         """Cancel the background tasks."""
@@ -130,18 +132,18 @@ class UserFiles:
 
     # -- the aclfile ---------------------------------------------------------------------------------------------------
 
-    async def _watch(self, path: Path) -> None:
+    async def _watch(self, path: Path | None) -> None:
         while not self._is_ready():  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(POLL_SECONDS)
         before = done = None
         said = ""
-        while True:
-            stamp = await _stamp_of(path)
+        while path is not None or self._at_start is not None:
+            stamp = None if path is None else await _stamp_of(path)
             try:
                 async with self._using_aclfile:
                     if self._at_start is not None:
                         await self._propose(self._at_start, IF_NEW)
-                    elif done != stamp == before:
+                    elif path is not None and done != stamp == before:
                         # The file has not changed for a second, so no editor is in the middle of writing it.
                         await self._load_changed(path)
                         done, said = stamp, ""

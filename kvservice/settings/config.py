@@ -29,6 +29,7 @@ from kvservice.settings.values import (
     parse_host_names,
     parse_integer,
     parse_label,
+    parse_lines,
     parse_listening,
     parse_member_name,
     parse_members,
@@ -64,6 +65,7 @@ Addresses = Annotated[tuple[HostPort, ...], PlainValidator(parse_addresses)]
 HostNames = Annotated[tuple[str, ...], PlainValidator(parse_host_names)]
 Domain = Annotated[str, PlainValidator(parse_domain)]
 Label = Annotated[str, PlainValidator(parse_label)]
+Lines = Annotated[str, PlainValidator(parse_lines)]
 OptionalFile = Annotated[Path | None, PlainValidator(parse_optional_file)]
 Permissions = Annotated[str, PlainValidator(parse_permissions)]
 Size = Annotated[int, BeforeValidator(parse_size)]
@@ -361,6 +363,10 @@ class Config(BaseModel):
         None, "File of ACL users in Redis's format; use the same on every node. Its users replace the cluster's "
         "whenever the file changes, and on ACL LOAD.",
     )  # fmt: skip
+    acl_users: Lines = _clients(
+        "", "ACL users as the lines of an aclfile, instead of one; a redis.conf sets it with `user`. They replace the "
+        "cluster's users when a node starts with a changed value.", secret=True,
+    )  # fmt: skip
     protected_mode: Switch = _clients(
         True, "Whether to serve only clients on this machine while no password is set.", mutable=True
     )
@@ -412,6 +418,8 @@ class Config(BaseModel):
         self._check_cluster()
         self._check_client_tls()
         self._check_rotation()
+        if self.acl_users and self.aclfile is not None:
+            raise ValueError("acl_users (`user` in a redis.conf) and aclfile both name the users; keep one of them")
         if self.key_bytes_max > self.value_bytes_max:
             raise ValueError(
                 f"key_bytes_max ({self.key_bytes_max}) is more than value_bytes_max ({self.value_bytes_max}), which "

@@ -210,6 +210,13 @@ def parse_domain(value: object) -> str:
     return text
 
 
+def parse_lines(value: object) -> str:
+    """Accept text of any number of lines."""
+    if not isinstance(value, str):
+        raise ValueError("it is not text")
+    return value
+
+
 def parse_label(value: object) -> str:
     """Read a short text that is shown to people."""
     text = str(value).strip()

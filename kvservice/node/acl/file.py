@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvservice.errors import RequestError
+from kvservice.node.acl.foreign import without_foreign
 from kvservice.node.acl.rules import BadRule, User, joined, names_first_argument
 from kvservice.protocol.table import CommandTable
 from kvservice.settings.written_text import read_lines
@@ -41,6 +42,11 @@ def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) 
         raise BadUserFile(f"{path} cannot be read: {error.strerror}") from None
     except ValueError as error:
         raise BadUserFile(f"{path}: {error}") from None
+    return users_of(table, lines, str(path), takes_damaged=takes_damaged)
+
+
+def users_of(table: CommandTable, lines: list[str], origin: str, *, takes_damaged: bool = False) -> Rules:
+    """Return the users of the lines of a file, which errors call ``origin``. Raise BadUserFile."""
     users: Rules = {}
     for number, line in enumerate(lines, start=1):
         words = line.encode().split()
@@ -53,14 +59,14 @@ def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) 
                 raise BadRule(f"Duplicate user '{words[1].decode()}' found")
             users[words[1]] = _rules_of(table, words[2:], takes_damaged)
         except BadRule as bad:
-            raise BadUserFile(f"{path}:{number}: {bad}") from None
+            raise BadUserFile(f"{origin}:{number}: {bad}") from None
     return users
 
 
 def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> bytes:
     """Return the text to store for the rules of a line. Raise BadRule."""
     try:
-        user = _user_of(table, words)
+        user = user_of(table, words)
     except BadRule:
         text = b" ".join(words)
         is_known = _MISREAD.search(text) or any(names_first_argument(table, word) for word in words[:-1])
@@ -70,7 +76,8 @@ def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> b
     return user.text() if takes_damaged else user.stored_text()
 
 
-def _user_of(table: CommandTable, words: list[bytes]) -> User:
+def user_of(table: CommandTable, words: list[bytes]) -> User:
+    """Return the user that the words after its name describe. Raise BadRule."""
     if any(word.startswith(b"#") and len(word) != _HASH_RULE_BYTES for word in words):
         raise BadRule("a comment needs a line of its own; among rules, # begins a password hash of 64 characters")
     try:
@@ -78,7 +85,7 @@ def _user_of(table: CommandTable, words: list[bytes]) -> User:
     except RequestError:
         raise BadRule("Unmatched parenthesis in selector definition") from None
     user = User(table)
-    for number, rule in enumerate(rules, start=1):
+    for number, rule in enumerate(without_foreign(table, rules), start=1):
         try:
             user.apply(rule)
         except BadRule as bad:

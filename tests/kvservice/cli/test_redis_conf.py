@@ -13,7 +13,9 @@ from kvservice.cli.redis_conf import load_redis_conf
 from kvservice.cli.redis_conf_syntax import RedisConf
 from kvservice.settings.config import MB, Config
 from kvservice.settings.sources import ConfigError
+from tests.harness.oracle import NEWER_SERVERS, VALKEY_9_1, Connection, Oracle, Server
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.resp2 import bulk_of, parts_of
 from tests.helm.charts import program
 
 DEBIAN = Path("/etc/redis/redis.conf")
@@ -112,7 +114,14 @@ def test_marks_and_line_ends_of_other_systems_make_no_difference(line_end: str) 
         ("requirepass hunter2 # ours", "takes one value"),
         ('requirepass " "', "cannot begin or end with a blank"),
         ('requirepass "hunter2\\xff"', "not UTF-8"),
-        ("user default on >hunter2", "aclfile"),
+        ("user default on >hunter2\naclfile users.acl", "both name the users"),
+        ("user app on hunter2", "redis.conf:1: user: rule 2: Syntax error"),
+        ("user app on >hunter2 +@all -flushal", "rule 4: Unknown command"),
+        ("user app on >hunter2 db=1 +@all", "cannot be limited to databases"),
+        ("user app on >hunter2 (resetdbs +get)", "cannot be limited to databases"),
+        ("user app\nuser app on >hunter2", "redis.conf:2: user: the user 'app' is declared twice"),
+        ('user "app on" >hunter2', "cannot be empty or have blanks"),
+        ("usre app on >hunter2", "did you mean user?"),
         ('rename-command FLUSHALL ""', "cannot be renamed or hidden"),
         ("replicaof primary 6379", "redan import"),
         (f"{TLS}port 0", "cannot be closed"),
@@ -130,6 +139,57 @@ def test_what_cannot_be_followed_is_refused_without_the_password(text: str, said
         load(text)
     assert said in str(refused.value)
     assert "hunter2" not in str(refused.value)
+
+
+def passwords_accepted(node: NodeProcess, *logins: str) -> list[str]:
+    with node.connect() as peer:
+        replies = Connection(peer).send([[b"AUTH", *login.encode().split(b":")] for login in logins])
+    return [login for login, reply in zip(logins, replies, strict=True) if reply == b"+OK\r\n"]
+
+
+def test_the_default_user_of_config_rewrite_says_only_what_requirepass_says(tmp_path: Path) -> None:
+    text = (Path(__file__).parent / "redis-7.2-rewritten.conf").read_text()
+    assert load(f"{text}aclfile users.acl")[0].acl_users == ""
+    FILE.write_text(text)
+    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+        assert passwords_accepted(node, "pw", "other") == ["pw"]
+        with redis.Redis(*node.addresses["resp"], password="pw") as client:
+            client.config_set("requirepass", "other")
+        assert passwords_accepted(node, "pw", "other") == ["other"]
+
+
+def test_users_are_taken_from_the_file_and_leave_with_their_line(tmp_path: Path) -> None:
+    text = 'requirepass old\nuser default on >new ~* &* +@all\nuser app on ">a b" ~app:* +@read (+set ~log:*)\n'
+    logins = ("old", "new", "app:a b", "made:x")
+    FILE.write_text(text)
+    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+        with redis.Redis(*node.addresses["resp"], password="new") as client:
+            client.execute_command("ACL SETUSER made on >x")
+            assert client.acl_dryrun("app", "SET", "log:1", "v") == b"OK"
+            assert client.acl_dryrun("app", "SET", "app:1", "v") != b"OK"
+        assert passwords_accepted(node, *logins) == ["new", "app:a b", "made:x"]
+    FILE.write_text(text.partition("user app")[0])
+    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+        assert passwords_accepted(node, *logins) == ["new"]
+
+
+def test_directives_of_newer_servers_are_taken_or_explained() -> None:
+    text = "commandlog-slow-execution-max-len 7\nmaxmemory-policy allkeys-lrm\ntls-auth-clients-user CN"
+    config, notes = load(text)
+    assert (config.slowlog_max_len, config.maxmemory_policy) == (7, "allkeys-lru")
+    assert "taken as allkeys-lru" in notes
+    assert "clients have to send AUTH" in notes
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
+def test_every_setting_of_a_newer_server_is_taken_or_listed(server: Server) -> None:
+    with Oracle(server=server) as oracle:
+        texts = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])]
+    lines = [f"{name} {value or repr('')}" for name, value in zip(texts[::2], texts[1::2], strict=True)]
+    assert load("\n".join([*lines, "port 7000"]))[0].resp_addr.port == 7000
+    if server is not VALKEY_9_1:  # whose package has no valkey.conf
+        assert load((server.path.parents[1] / "etc/redis.conf").read_text())[0].protected_mode
 
 
 def test_a_variable_does_not_open_the_port_that_the_file_closes() -> None:
