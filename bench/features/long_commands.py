@@ -4,6 +4,9 @@ Redis and Redan get the same collections, whose members and values have 10 bytes
 one more sends PING after PING, and a third one SET after SET of another key. Printed are the seconds of processor time
 that the server took, and their longest waits in ms. On a busy machine the waits have the turns of other processes in
 them.
+
+A second table is for Redan alone: as many hash fields expire in the same millisecond, while two further clients read
+and write one of their hashes. ``--only-expiry`` prints just that table.
 """
 
 from __future__ import annotations
@@ -14,15 +17,17 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
-from time import perf_counter, sleep
+from time import perf_counter, sleep, time
 from typing import Final
 
 from bench.lib.resp_client import RespClient, encode
-from bench.lib.servers import Server, make_server
+from bench.lib.servers import Server, Side, make_server
 
 ELEMENTS_A_CALL: Final = 1000
 PING_SECONDS: Final = 0.001
 OTHERS: Final = ((b"PING",), (b"SET", b"other", b"value"))
+BESIDE_EXPIRY: Final = (*OTHERS, (b"HSET", b"hash:0", b"other", b"value"), (b"HGET", b"hash:0", b"0000000000"))
+EXPIRY_SECONDS_MAX: Final = 600
 END: Final = b"end of the reply"
 
 READS: Final = (
@@ -114,23 +119,81 @@ def requests(count: int) -> Iterator[tuple[str, bytes]]:
     yield f"BITFIELD of {count // 10:,}", encode(b"BITFIELD", b"to", *steps)
 
 
-def main(say: Callable[[str], object]) -> int:
-    """Print a table."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--elements", type=int, default=1_000_000)
-    parser.add_argument("--without-redis", action="store_true")
-    options = parser.parse_args()
-    names = ["redan"] if options.without_redis else ["redis", "redan"]
+def fill_expiring(client: RespClient, count: int, per_hash: int, deadline_ms: int) -> None:
+    """Make so many fields that expire together, in hashes of ``per_hash`` fields."""
+    per_call = min(per_hash, ELEMENTS_A_CALL)
+
+    def call(number: int) -> bytes:
+        first = number * per_call
+        pairs = [b"%010d" % field for field in range(first, first + per_call) for _ in range(2)]
+        key = b"hash:%d" % (first // per_hash)
+        return encode(b"HSETEX", key, b"PXAT", b"%d" % deadline_ms, b"FIELDS", b"%d" % per_call, *pairs)
+
+    client.run_many(count // per_call, call, batch=ELEMENTS_A_CALL // per_call)
+
+
+def await_expiry(client: RespClient, count: int) -> None:
+    """Wait until the server has removed so many fields."""
+    until_s = perf_counter() + EXPIRY_SECONDS_MAX
+    while int(client.info(b"stats")["expired_subkeys"]) < count:
+        if perf_counter() > until_s:
+            raise RuntimeError("the fields have not expired")
+        sleep(0.2)
+
+
+def measure_expiry(count: int, per_hash: int) -> tuple[float, ...]:
+    """Return the seconds until the last field is removed, and the longest waits of the other clients in ms."""
+    count -= count % min(per_hash, ELEMENTS_A_CALL)
+    with make_server("redan", "os") as server:
+        server.start()
+        with server.client() as client, ThreadPoolExecutor(1 + len(BESIDE_EXPIRY)) as pool:
+            # The first pass shows how far ahead the deadline must be for the second to end before it.
+            began_s = time()
+            fill_expiring(client, count, per_hash, int(began_s + 3600) * 1000)
+            deadline_s = time() + 3 * (time() - began_s) + 1
+            fill_expiring(client, count, per_hash, int(deadline_s * 1000))
+            if time() > deadline_s:
+                raise RuntimeError("the fields expired before all were written")
+            sleep(max(0, deadline_s - 0.2 - time()))
+            removed = pool.submit(await_expiry, client, count)
+            waits = [pool.submit(longest_wait_ms, server, args, removed) for args in BESIDE_EXPIRY]
+            removed.result()
+            return (time() - deadline_s, *[wait.result() for wait in waits])
+
+
+def report_expiry(say: Callable[[str], object], count: int) -> None:
+    """Print the table for fields that expire together."""
+    say(f"{'':56}{'seconds':>10}" + "".join(f"{args[0].decode() + ' ms':>9}" for args in BESIDE_EXPIRY))
+    for per_hash in (count, 10, 1):
+        seconds, *waits = measure_expiry(count, per_hash)
+        title = f"expiry of {count:,} fields, {per_hash:,} in each hash"
+        say(f"{title:56}{seconds:10.2f}" + "".join(f"{wait:9.0f}" for wait in waits))
+
+
+def report_commands(say: Callable[[str], object], count: int, names: list[Side]) -> None:
+    """Print the table of commands."""
     say(f"{'':56}" + "".join(f"{name + ' s':>10}{'PING ms':>9}{'SET ms':>9}" for name in names))
     with ExitStack() as stack:
         servers = [stack.enter_context(make_server(name, "os")) for name in names]
         for server in servers:
             server.start()
             with server.client() as client:
-                fill(client, options.elements)
-        for title, request in requests(options.elements):
+                fill(client, count)
+        for title, request in requests(count):
             figures = [measure(server, request) for server in servers]
             say(f"{title:56}" + "".join("{:10.2f}{:9.0f}{:9.0f}".format(*each) for each in figures))
+
+
+def main(say: Callable[[str], object]) -> int:
+    """Print the tables."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--elements", type=int, default=1_000_000)
+    parser.add_argument("--without-redis", action="store_true")
+    parser.add_argument("--only-expiry", action="store_true")
+    options = parser.parse_args()
+    if not options.only_expiry:
+        report_commands(say, options.elements, ["redan"] if options.without_redis else ["redis", "redan"])
+    report_expiry(say, options.elements)
     return 0
 
 

@@ -85,9 +85,18 @@ class _NotingDatabase(_StandIn):
 
     def opened(self, key: bytes) -> Value | None:
         if key not in self.own:
-            copy = self.own[key] = cast("Collection", self.get(key)).copy()
-            self._noted.append(lambda context: context.db.exchange(key, copy))
+            self.exchange(key, cast("Collection", self.get(key)).copy())
         return self.own[key]
+
+    def has_expired_fields(self, key: bytes) -> bool:
+        return self._base.has_expired_fields(key)
+
+    def exchange(self, key: bytes, copy: Value) -> None:
+        self.own[key] = copy
+        self._noted.append(lambda context: context.db.exchange(key, copy))
+
+    def resized(self, before: int, after: int) -> None:
+        self._noted.append(lambda context: context.db.resized(before, after))
 
     def closed(self, key: bytes, value: Collection, cost_before: int, changes: int) -> None:
         self.own[key] = value if len(value) else None
@@ -151,7 +160,9 @@ class Speculation:
             self.is_valid = False
 
     def is_valid_in(self, context: Context) -> bool:
-        """Return whether the read set is still valid. It is read again, because a key can expire without a signal."""
+        """Return whether the read set is still valid. It is read again, because expiry gives no signal."""
+        if any(map(context.db.has_expired_fields, self._context.db.seen)):
+            return False
         get = context.db.get
         seen = self._context.db.seen.items()
         is_same = all(get(key) is value and _encoding_of(value) == encoding for key, (value, encoding) in seen)

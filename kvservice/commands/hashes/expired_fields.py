@@ -81,10 +81,10 @@ def without_expired(ctx: Context, key: bytes, fields: AnyHash, names: Sequence[b
 
 
 def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: Sequence[bytes] = ()) -> int:
-    stamp_ms = ctx.clock.stamp_ms
-    if fields.earliest_ms is None or fields.earliest_ms > stamp_ms:
+    # The clock is read only after this check, because a speculation has none.
+    if not ctx.db.has_expired_fields(key):
         return 0
-    cost = fields.cost
+    stamp_ms, cost = ctx.clock.stamp_ms, fields.cost
     removed = fields.remove_due(stamp_ms, limit)
     removed += sum([fields.remove_all(fields.due_among(some, stamp_ms), 0) for some in pieces(names)])
     # Redis does not count expiry in rdb_changes_since_last_save.

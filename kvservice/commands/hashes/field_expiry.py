@@ -17,7 +17,6 @@ from kvservice.commands.hashes.expired_fields import (
     AnyHash,
     closed_hash,
     opened_hash,
-    visible,
     with_deadlines,
     without_expired,
 )
@@ -42,6 +41,11 @@ _TIMES: Final = (
 Run = Callable[[Context, Args], Reply]
 
 command = CommandGroup("hash")
+
+
+def _values(fields: AnyHash) -> Hash:
+    """Return the plain hash, for reading the fields that were named to ``without_expired``."""
+    return fields.fields if isinstance(fields, ExpiringHash) else fields
 
 
 # -- changing deadlines -----------------------------------------------------------------------------------------------
@@ -187,7 +191,7 @@ def hgetex(ctx: Context, args: Args) -> Reply:
     options = FieldOptions(ctx, args, is_set=False)
     names = options.fields
     fields = without_expired(ctx, key, fields, names)
-    values = [value for some in pieces(names) for value in visible(ctx, fields).get_all(some, 0)]
+    values = [value for some in pieces(names) for value in _values(fields).get_all(some, 0)]
     if len(fields) and options.deadline_ms is not None:
         results = _expire(ctx, key, fields, names, options.deadline_ms)
         # A field that is named twice is gone the second time if the deadline has passed.
@@ -211,7 +215,7 @@ def hsetex(ctx: Context, args: Args) -> Reply:
     if options.key_condition and (options.key_condition == b"XX") != bool(len(fields)):
         return 0
     if options.field_condition:
-        find, must_exist = visible(ctx, fields).get, options.field_condition == b"FXX"
+        find, must_exist = _values(fields).get, options.field_condition == b"FXX"
         if any((find(name) is not None) != must_exist for name in each(names)):
             return 0
     store(ctx, fields, (*args[:2], *options.fields), keeps_deadlines=bool(options.expiry))
@@ -226,7 +230,7 @@ def hgetdel(ctx: Context, args: Args) -> Reply:
     fields = opened_hash(ctx, args[1])
     names = only_fields(args)
     fields = without_expired(ctx, args[1], fields, names)
-    cost, length, find = fields.cost, len(fields), visible(ctx, fields).get
+    cost, length, find = fields.cost, len(fields), _values(fields).get
     values: list[Reply] = []
     for name in each(names):
         values.append(find(name))

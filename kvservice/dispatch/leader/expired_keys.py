@@ -9,7 +9,6 @@ Leaves to the caller: calling ``tick`` ten times a second.
 
 from __future__ import annotations
 
-from time import perf_counter_ns
 from typing import Final
 
 from kvservice.commands.internal.notifications import EXPIRE, UNWATCH, is_unwatched
@@ -21,8 +20,6 @@ from kvservice.state_machine.machine import Machine
 
 KEYS_MAX: Final = 500
 """Keys per entry. Applying such an entry takes about 2 ms."""
-SEARCH_NS: Final = 1_000_000
-"""How long the search may take in one turn of the event loop."""
 
 
 class ActiveExpiry:
@@ -46,17 +43,15 @@ class ActiveExpiry:
             self._is_in_flight = True
             self._internal.ask(0, [[UNWATCH]], self._answered)
             return
-        until_ns = perf_counter_ns() + SEARCH_NS
-        databases = [database for database in self._machine.databases if database.expiry_count]
-        while databases:
-            for database in databases:
-                if keys := database.expiry.passed(now_ms, KEYS_MAX):
-                    self._is_in_flight = True
-                    self._internal.ask(database.index, [[EXPIRE, *keys]], self._answered)
-                    return
-            # The search may have done nothing but correct outdated bounds of the expiry index.
-            databases = [each for each in databases if (each.expiry.next_expiry_ms() or now_ms + 1) <= now_ms]
-            if perf_counter_ns() > until_ns:
+        for database in self._machine.databases:
+            if not database.expiry_count:
+                continue
+            if keys := database.expiry.passed(now_ms, KEYS_MAX):
+                self._is_in_flight = True
+                self._internal.ask(database.index, [[EXPIRE, *keys]], self._answered)
+                return
+            if (database.expiry.next_expiry_ms() or now_ms + 1) <= now_ms:
+                # The search has spent its limit, about 2 ms, on correcting outdated bounds of the expiry index.
                 self._timers.after(0, self.tick)
                 return
 

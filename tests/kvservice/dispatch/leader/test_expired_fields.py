@@ -1,0 +1,212 @@
+"""Hash fields expire through the log: promptly, in bounded steps, and visibly to all that follow a key."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.hashes.expired_fields import UNNAMED_MAX
+from kvservice.commands.internal.txn import VERSION
+from kvservice.dispatch.leader.expired_fields import FIELDS_MAX, KEYS_MAX, PAUSE_MS
+from kvservice.keyspace.lazy_free import free_slice
+from kvservice.state_machine.tables.registry import FeatureLevel
+from kvservice.structures import ExpiringHash, Hash
+from replication.errors import NotLeading
+from tests.kvservice.commands.hashes.test_field_expiry import ask, many, new_machine, write
+from tests.kvservice.dispatch.leader.test_expired_keys import hearing
+from tests.kvservice.dispatch.leader.test_expired_leases import pass_time
+from tests.kvservice.dispatch.slicing.long_work import assert_a_follower_agrees, finish, next_slices, pausing_bench
+from tests.kvservice.dispatch.slicing.test_speculator import at_once, run_ahead
+from tests.kvservice.fake_node import START_MS, Bench, texts
+from tests.kvservice.state_machine.test_draft import check_accounting
+
+
+def on_the_clock_of_its_node(bench):
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+    return bench
+
+
+@pytest.fixture
+def bench():
+    made = on_the_clock_of_its_node(Bench())
+    made.machine.tables.of(FeatureLevel).raise_to(3)
+    return made
+
+
+def run(bench, *lines):
+    return texts(bench.run(bench.peer(), *lines))
+
+
+def info(bench):
+    return run(bench, "INFO stats keyspace")[0].text.decode()
+
+
+def stored_fields(bench):
+    return sum(len(value) for db in bench.machine.databases if db.key_count for _key, value in db.items())
+
+
+def test_a_field_is_removed_at_its_deadline_with_one_event(bench):
+    run(bench, "HSETEX h PX 30 FIELDS 2 a 1 b 2", "HSETEX h PX 70 FIELDS 1 c 3", "CONFIG SET notify-keyspace-events KA")
+    heard = hearing(bench.machine)
+    pass_time(bench, START_MS + 29)
+    assert heard == []
+    pass_time(bench, START_MS + 30)
+    assert heard == [(b"__keyspace@0__:h", b"hexpired")]
+    assert "subexpiry=1" in info(bench)
+    pass_time(bench, START_MS + 70)
+    assert [event for _channel, event in heard] == [b"hexpired", b"hexpired", b"del"]
+    entries = len(bench.node.log)
+    pass_time(bench, START_MS + 10_000)
+    bench.replica.field_expiry.tick()
+    assert (len(bench.node.log), bench.timers) == (entries, [])
+    assert "expired_subkeys:3" in info(bench)
+    run(bench, "CONFIG RESETSTAT")
+    assert "expired_subkeys:0" in info(bench)
+
+
+def test_fields_that_expire_every_millisecond_share_entries(bench):
+    run(bench, *[f"HSETEX h PX {ms} FIELDS 1 f{ms} v" for ms in range(1, 101)])
+    entries = len(bench.node.log)
+    pass_time(bench, START_MS + 100 + PAUSE_MS)
+    assert stored_fields(bench) == 0
+    assert len(bench.node.log) - entries <= 100 // PAUSE_MS + 1
+
+
+def test_a_read_waits_for_an_entry_rather_than_trust_the_wall_clock(bench):
+    bench.stats.is_expiring_actively = False
+    run(bench, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
+    bench.node.now_ms += 30
+    entries = len(bench.node.log)
+    assert (run(bench, "HGET h b"), len(bench.node.log)) == ([b"2"], entries)
+    assert (run(bench, "HGET h a"), len(bench.node.log)) == ([None], entries + 1)
+    # So a later leader whose clock is behind does not bring the field back.
+    bench.node.now_ms -= 30
+    assert run(bench, "HGET h a", "HLEN h", "HGETALL h") == [None, 1, {b"b": b"2"}]
+    assert stored_fields(bench) == 2
+
+
+@pytest.mark.parametrize(("hashes", "fields"), [(1, 2400), (400, 1), (60, 40)])
+def test_no_entry_and_no_write_removes_more_than_its_limit(bench, hashes, fields):
+    run(bench, *[f"HSETEX h{number} PX 5 {many(fields)}" for number in range(hashes)])
+    bench.node.now_ms += 5
+    db = bench.machine.databases[0]
+    assert run(bench, "HSET h0 f0 new", "HLEN h0") == [1, 1]
+    assert bench.machine.context.expired_fields <= UNNAMED_MAX + 1
+    for _ in range(20):
+        fields_before, keys_before = stored_fields(bench), db.key_count
+        bench.fire_timers()
+        bench.replica.field_expiry.tick()
+        bench.turn()
+        assert len(bench.node.queued) <= 1
+        bench.commit()
+        assert fields_before - stored_fields(bench) <= FIELDS_MAX
+        assert keys_before - db.key_count <= KEYS_MAX
+    assert stored_fields(bench) == 1, "a backlog is worked off without pauses"
+
+
+def test_small_hashes_and_other_databases_do_not_wait_for_a_large_hash(bench):
+    run(bench, f"HSETEX large PX 5 {many(2000)}", "HSETEX small PX 6 FIELDS 1 a 1")
+    run(bench, "SELECT 3", "HSETEX elsewhere PX 6 FIELDS 1 a 1")
+    bench.node.now_ms += 6
+    for _ in range(2):
+        bench.fire_timers()
+        bench.turn()
+        bench.commit()
+    assert [bench.machine.databases[index].key_count for index in (0, 3)] == [1, 0]
+
+
+def test_a_follower_proposes_nothing_and_takes_over_as_leader(bench):
+    run(bench, "HSETEX h PX 5 FIELDS 1 a 1")
+    bench.node.now_ms += 5
+    bench.fire_timers()
+    bench.turn()
+    bench.lead("n2", 2)
+    bench.refuse(NotLeading("n2"))
+    bench.replica.field_expiry.tick()
+    assert not bench.node.queued
+    bench.lead("n1", 3, is_leader=True)
+    bench.replica.field_expiry.tick()
+    bench.turn()
+    bench.commit()
+    assert stored_fields(bench) == 0
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+@pytest.mark.parametrize(("passed_ms", "expected"), [(29, ["OK"]), (30, None)])
+def test_an_expired_field_breaks_a_watch(bench, is_removed, passed_ms, expected):
+    bench.stats.is_expiring_actively = is_removed
+    peer = bench.peer()
+    bench.run(peer, "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2", "WATCH h")
+    pass_time(bench, START_MS + passed_ms)
+    reply = bench.run(peer, "MULTI", "SET k v", "EXEC")[-1]
+    assert (texts(reply) if isinstance(reply, list) else None) == expected
+
+
+def test_an_expired_field_ends_a_version_before_it_is_removed():
+    machine = new_machine()
+    write(machine, "HSETEX h PX 30 FIELDS 1 a 1")
+    write(machine, "HSET h b 2")
+
+    def holds(version, stamp_ms):
+        return write(machine, f"REDAN.TXN 1 {VERSION.decode()} h {version} 1 3 SET k v", stamp_ms)[0]
+
+    version, _type = write(machine, "REDAN.VERSION.GIVE h")
+    assert holds(version, START_MS + 29)
+    assert not holds(version, START_MS + 30)
+    assert ask(machine, "REDAN.VERSION", "h") == [None, b"hash"]
+    later, _type = write(machine, "REDAN.VERSION.GIVE h")
+    assert later > version
+    assert holds(later, START_MS + 30)
+
+
+def test_an_expired_field_invalidates_a_tracked_key(bench):
+    peer = bench.peer()
+    bench.run(peer, "HELLO 3", "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
+    bench.run(peer, "CLIENT TRACKING ON NOLOOP", "HGET h a")
+    pass_time(bench, START_MS + 30)
+    assert b"invalidate" in repr([getattr(push, "data", push) for push in peer.taken()]).encode()
+
+
+def test_a_script_sees_no_expired_field_and_its_removals_are_counted_once(bench):
+    bench.stats.is_expiring_actively = False
+    run(bench, "HSETEX h PX 30 FIELDS 1 a 1")
+    bench.node.now_ms += 30
+    script = (
+        "return{redis.call('HLEN','h'),redis.call('HINCRBY','h','a',5),redis.call('HPEXPIRE','h',9,'FIELDS',1,'a')}"
+    )
+    assert run(bench, f"EVAL {script} 1 h") == [[0, 5, [1]]]
+    assert bench.machine.context.expired_fields == 1
+    assert bench.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
+
+
+def test_the_commands_are_refused_below_feature_level_3():
+    bench = Bench()
+    bench.machine.reported_level = 2
+    run(bench, "HSET h a 1")
+    for line in ("HEXPIRE h 1 FIELDS 1 a", "EVAL return(redis.call('HSETEX','h','EX',1,'FIELDS',1,'a',1)) 1 h"):
+        assert "newer version" in run(bench, line)[0]
+    assert type(bench.machine.databases[0].get(b"h")) is Hash
+    assert "subexpiry" not in info(bench)
+
+
+@pytest.mark.parametrize("does_expire", [False, True])
+@pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
+def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, does_expire):
+    bench = on_the_clock_of_its_node(pausing_bench())
+    bench.stats.is_expiring_actively = False
+    bench.send(bench.peer(), f"HSETEX h PX 50 {many(6000)}", "HSET h lasting v")
+    finish(bench)
+    peer, names = bench.peer(), [f"f{number}" for number in range(6000)]
+    bench.send(peer, line.format(names=" ".join(names), pairs=" w ".join(names) + " w"))
+    assert at_once(bench, "SET other 1", "HLEN h") == ["OK", 6001]
+    next_slices(bench)
+    bench.node.now_ms += 50 * does_expire
+    run_ahead(bench, peer)
+    assert (finish(bench)[1] > 15) == does_expire
+    expected = {"HSET": [0, 6000], "HDEL": [6000, 0], "HPER": [[1] * 6000, [-2] * 6000]}[line[:4]][does_expire]
+    assert peer.taken() == [expected]
+    while free_slice(bench.machine.databases, 1000):
+        pass
+    assert type(bench.machine.databases[0].get(b"h")) is not ExpiringHash
+    assert_a_follower_agrees(bench)
+    check_accounting(bench.machine)
+    assert not len(bench.machine.databases[0].expiring_hashes)
