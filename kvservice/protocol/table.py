@@ -98,6 +98,8 @@ class Blocking(NamedTuple):
     Such a command changes nothing: it runs as a read first, and enters the log only if it has to block."""
     needs_key: bool = False
     """Whether it also runs again, to return an error, if an entry deletes one of its keys or changes the key's type."""
+    is_due: Callable[[Args], Callable[[object, int], bool] | None] | None = None
+    """For arguments with which time alone can end the wait, returns a test of a key's value at a time in ms."""
 
     def may_wait(self, args: Args) -> bool:
         """Return whether the command may block with these arguments."""

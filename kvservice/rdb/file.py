@@ -14,7 +14,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvservice.rdb import values as types
-from kvservice.rdb.streams import STREAM_5, STREAM_7_0, STREAM_7_2
+from kvservice.rdb.streams import STREAM_5, STREAM_7_2, STREAM_8_6, STREAM_8_8
+from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import INTEGERS, LZF, BadPayload, CutShort, byte_at, bytes_at, length_at, string_at
 from kvservice.structures.streams import ID_BYTES
 from persistence.compiled import load
@@ -159,13 +160,17 @@ def _text_score(content: bytes, at: int) -> int:
 def _stream_state(rdb_type: int) -> Skip:
     entry_id = sequence(skip_length, skip_length)
     pending = counted(fixed(ID_BYTES + 8), skip_length)
-    consumers = counted(skip_string, fixed(16 if rdb_type == STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
+    consumers = counted(skip_string, fixed(16 if rdb_type >= STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
     since_7 = () if rdb_type == STREAM_5 else (entry_id, entry_id, skip_length)
     read = () if rdb_type == STREAM_5 else (skip_length,)
-    return sequence(skip_length, entry_id, *since_7, counted(skip_string, entry_id, *read, pending, consumers))
+    released = (counted(fixed(ID_BYTES)),) if rdb_type >= STREAM_8_8 else ()
+    groups = counted(skip_string, entry_id, *read, pending, consumers, *released)
+    producers = counted(skip_string, counted(skip_string, entry_id))
+    idempotence = (skip_length, skip_length, producers, skip_length, skip_length) if rdb_type >= STREAM_8_6 else ()
+    return sequence(skip_length, entry_id, *since_7, groups, *idempotence)
 
 
-STREAM_STATES: Final = {rdb_type: _stream_state(rdb_type) for rdb_type in (STREAM_5, STREAM_7_0, STREAM_7_2)}
+STREAM_STATES: Final = {rdb_type: _stream_state(rdb_type) for rdb_type in STREAMS}
 """The counters and groups that follow the nodes of a stream."""
 
 ELEMENTS: Final[dict[int, Skip]] = {

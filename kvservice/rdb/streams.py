@@ -2,14 +2,17 @@
 
 Format: the nodes, each a master id and a listpack; the stream's counters; its consumer groups, each with its pending
 entries and its consumers with their pending ids. Redis 5 wrote type 15, 7.0 added counters (19), and 7.2 added each
-consumer's active time (21).
+consumer's active time (21). Redis 8.6 appended the idempotent ids (26): duration, size, the producers with their ids,
+and two counters. Redis 8.8 added the ids of the released entries behind each group (27).
 A node's listpack: the number of live and of deleted entries, the fields of the first entry, and 0. Then for each entry
 its flags, its id relative to the master id, its fields and values, and its number of listpack elements. An entry with
 the same fields as the first stores only its values.
 
-It writes what Redis 7.0 writes, so that this and every later version can restore it. Deleted entries are omitted.
+It writes type 19, which every later Redis and Valkey can restore, unless the stream has something that only type 27
+holds. Deleted entries are omitted.
 
-Guarantees: for any input, reading returns a stream or raises BadPayload.
+Guarantees: for any input, reading returns a stream or raises BadPayload. From feature level 3 on, it accepts what Redis
+loads although it is inconsistent: wrong counts of entries, nodes without entries, and counters that have overflowed.
 Leaves to the caller: keeping a stream unchanged while it is written.
 Reference: redis/src/rdb.c, rdbSaveObject and rdbLoadObject; redis/src/t_stream.c.
 """
@@ -21,6 +24,7 @@ from itertools import pairwise
 from typing import Final
 
 from kvservice.keyspace.pausing import each, paced
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.rdb.listpack import listpack_of, texts_of_listpack
 from kvservice.rdb.strings import (
     BadPayload,
@@ -32,11 +36,13 @@ from kvservice.rdb.strings import (
     string_at,
 )
 from kvservice.structures.id_map import IdMap
+from kvservice.structures.idempotence import DURATION_S, DURATIONS_S, IDS_MAX, SIZES, Idempotence
 from kvservice.structures.stream_nodes import Kept, Node, from_first, number_bytes
 from kvservice.structures.streams import (
     ID_BYTES,
     SEQUENCE_BITS,
     SEQUENCE_MAX,
+    Consumer,
     Delivery,
     Group,
     Stream,
@@ -44,9 +50,11 @@ from kvservice.structures.streams import (
     parts_of_id,
     texts_in,
 )
+from replication.feature_level import CORRECTED_LEVEL
 
-STREAM_5, STREAM_7_0, STREAM_7_2 = 15, 19, 21
-TYPES: Final = frozenset({STREAM_5, STREAM_7_0, STREAM_7_2})
+STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = 15, 19, 21, 26, 27
+TYPES: Final = frozenset({STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8})
+"""Each type has what the lower ones have."""
 
 DELETED, SAME_FIELDS = 1, 2
 """The flags of an entry."""
@@ -60,10 +68,20 @@ PIECE: Final = 500
 # -- writing -----------------------------------------------------------------------------------------------------------
 
 
-def stream_pieces(stream: Stream) -> Iterator[bytes]:
-    """Yield a stream's body in pieces."""
+def needs_redis_8(stream: Stream) -> bool:
+    """Return whether a stream has released entries or idempotent ids, which only type 27 holds."""
+    return stream.idempotence is not None or any(group.released for group in stream.groups.values())
+
+
+def stream_pieces(stream: Stream, *, portable: bool = False) -> Iterator[bytes]:
+    """Yield a stream's body in pieces.
+
+    A portable body always has type 19. It lacks the idempotent ids, and released entries belong to a consumer with an
+    empty name. They have been idle since 1970, so any claim takes them.
+    """
+    rdb_type = STREAM_8_8 if needs_redis_8(stream) and not portable else STREAM_7_0
     nodes = stream.entries.nodes()
-    yield bytes((STREAM_7_0,)) + encoded_length(len(nodes))
+    yield bytes((rdb_type,)) + encoded_length(len(nodes))
     for node in nodes:
         yield encoded_string(_id_bytes(node.first_id)) + encoded_string(_listpack(node))
     ids = (stream.last_id, stream.entries.first or 0, stream.deleted_id)
@@ -76,7 +94,10 @@ def stream_pieces(stream: Stream) -> Iterator[bytes]:
         )
     )
     for name, group in sorted(stream.groups.items()):
-        yield from _group_pieces(name, group)
+        yield from _group_pieces(name, group, rdb_type)
+    if rdb_type == STREAM_8_8:
+        idempotence = stream.idempotence
+        yield from _idempotence_pieces(Idempotence(DURATION_S, IDS_MAX) if idempotence is None else idempotence)
 
 
 def _listpack(node: Node) -> bytes:
@@ -98,7 +119,7 @@ def _listpack(node: Node) -> bytes:
     return listpack_of(texts)
 
 
-def _group_pieces(name: bytes, group: Group) -> Iterator[bytes]:
+def _group_pieces(name: bytes, group: Group, rdb_type: int) -> Iterator[bytes]:
     read = encoded_length(UNKNOWN if group.read is None else group.read)
     yield encoded_string(name) + _encoded_id(group.last_id) + read + encoded_length(len(group.pending))
     for first in range(0, len(group.pending), PIECE):
@@ -108,11 +129,34 @@ def _group_pieces(name: bytes, group: Group) -> Iterator[bytes]:
                 for entry_id, delivery in group.pending.items(first, PIECE)
             ]
         )
-    yield encoded_length(len(group.consumers))
-    for consumer, reader in sorted(group.consumers.items()):
-        yield encoded_string(consumer) + _time_bytes(reader.seen_ms) + encoded_length(len(reader.pending))
+    consumers = group.consumers
+    if group.released and rdb_type != STREAM_8_8:
+        nobody = consumers[b""].copy() if b"" in consumers else Consumer(0)
+        consumers = consumers | {b"": nobody}
+        for first in range(0, len(group.released), PIECE):
+            for _, entry_id in group.released.items(first, PIECE):
+                nobody.pending.put(entry_id, None)
+            yield b""
+    yield encoded_length(len(consumers))
+    for consumer, reader in sorted(consumers.items()):
+        active = _time_bytes(reader.active_ms) if rdb_type == STREAM_8_8 else b""
+        yield encoded_string(consumer) + _time_bytes(reader.seen_ms) + active + encoded_length(len(reader.pending))
         for first in range(0, len(reader.pending), PIECE):
             yield b"".join([_id_bytes(entry_id) for entry_id, _ in reader.pending.items(first, PIECE)])
+    if rdb_type == STREAM_8_8:
+        yield encoded_length(len(group.released))
+        for first in range(0, len(group.released), PIECE):
+            yield b"".join([_id_bytes(entry_id) for _, entry_id in group.released.items(first, PIECE)])
+
+
+def _idempotence_pieces(idempotence: Idempotence) -> Iterator[bytes]:
+    yield b"".join(map(encoded_length, (idempotence.duration_s, idempotence.ids_max, len(idempotence))))
+    for name, ids in idempotence.producers():
+        yield encoded_string(name) + encoded_length(len(ids))
+        pairs = [*ids.items()]
+        for first in range(0, len(pairs), PIECE):
+            yield b"".join([encoded_string(text) + _encoded_id(entry) for text, entry in pairs[first : first + PIECE]])
+    yield encoded_length(idempotence.added) + encoded_length(idempotence.duplicates)
 
 
 def _time_bytes(time_ms: int) -> bytes:
@@ -134,7 +178,10 @@ def _encoded_id(entry_id: int) -> bytes:
 class _Reader:
     """Reads a body from left to right."""
 
-    def __init__(self, body: bytes) -> None:
+    def __init__(self, body: bytes, level: int) -> None:
+        self.rdb_type = byte_at(body, 0)
+        self.is_strict = level < CORRECTED_LEVEL
+        """Whether to refuse what the releases before that level refused."""
         self._body = body
         self._at = 1
 
@@ -143,11 +190,11 @@ class _Reader:
         return number
 
     def counter(self) -> int:
-        """Return a counter, which must fit into a signed 64-bit integer."""
+        """Return a counter, limited to a signed 64-bit integer."""
         number = self.length()
-        if number >= COUNTER_MAX:
+        if number >= COUNTER_MAX and self.is_strict:
             raise BadPayload
-        return number
+        return min(number, COUNTER_MAX - 1)
 
     def count(self) -> int:
         """Return the number of things that follow, each of which takes a byte at least."""
@@ -181,43 +228,62 @@ class _Reader:
         return found
 
 
-def stream_of(body: bytes) -> Stream:
+def stream_of(body: bytes, level: int = COLLECTIONS_LEVEL) -> Stream:
     """Return the stream that a body holds. Raise BadPayload."""
     stream = Stream()
-    extend_stream(stream, body, is_last=True)
+    extend_stream(stream, body, is_last=True, level=level)
     return stream
 
 
-def extend_stream(stream: Stream, body: bytes, *, is_last: bool) -> None:
+def extend_stream(stream: Stream, body: bytes, *, is_last: bool, level: int = COLLECTIONS_LEVEL) -> None:
     """Add the nodes of a body to a stream. Only the last body has counters and groups. Raise BadPayload."""
-    rdb_type, reader = byte_at(body, 0), _Reader(body)
+    reader = _Reader(body, level)
+    if reader.rdb_type > STREAM_7_2 and reader.is_strict:
+        raise BadPayload
     for _ in paced(range(reader.count())):
         first = reader.text()
         if len(first) != ID_BYTES:
             raise BadPayload
-        node = _node_of(int.from_bytes(first, "big"), texts_of_listpack(reader.text()))
+        node = _node_of(int.from_bytes(first, "big"), texts_of_listpack(reader.text()), is_strict=reader.is_strict)
+        if not node.ids:
+            continue  # XTRIM MINID leaves such a node if the node's last entry was deleted before.
         if node.ids[0] <= (stream.entries.last or 0):
             raise BadPayload
         stream.load_node(node)
         stream.last_id, stream.added = node.ids[-1], len(stream.entries)
     if is_last:
-        _read_state(reader, stream, rdb_type)
+        _read_state(reader, stream)
     reader.end()
 
 
-def _read_state(reader: _Reader, stream: Stream, rdb_type: int) -> None:
-    count, stream.last_id = reader.length(), reader.entry_id()
-    if count != len(stream.entries) or stream.last_id < (stream.entries.last or 0):
+def _read_state(reader: _Reader, stream: Stream) -> None:
+    count, last_id = reader.length(), reader.entry_id()
+    stream.last_id, stream.added = max(last_id, stream.entries.last or 0), len(stream.entries)
+    if reader.is_strict and (count, last_id) != (stream.added, stream.last_id):
         raise BadPayload
-    stream.added = count
-    if rdb_type != STREAM_5:
+    if reader.rdb_type >= STREAM_7_0:
         reader.entry_id()  # the first id, which the nodes already have
         stream.deleted_id, stream.added = reader.entry_id(), reader.counter()
-    for _ in range(reader.count()):
-        _read_group(reader, stream, rdb_type)
+    for _ in each(range(reader.count())):
+        _read_group(reader, stream)
+    if reader.rdb_type >= STREAM_8_6:
+        _read_idempotence(reader, stream)
 
 
-def _node_of(first_id: int, texts: list[bytes]) -> Node:
+def _read_idempotence(reader: _Reader, stream: Stream) -> None:
+    idempotence = Idempotence(reader.length(), reader.length())
+    if idempotence.duration_s not in DURATIONS_S or idempotence.ids_max not in SIZES:
+        raise BadPayload
+    for _ in paced(range(reader.count())):
+        name = reader.text()
+        idempotence.load(name, {reader.text(): reader.entry_id() for _ in each(range(reader.count()))})
+    idempotence.added, idempotence.duplicates = reader.counter(), reader.counter()
+    # Redis writes this part for every stream, also one that has never used it.
+    if len(idempotence) or idempotence.head != (DURATION_S, IDS_MAX, 0, 0):
+        stream.idempotence = idempotence
+
+
+def _node_of(first_id: int, texts: list[bytes], *, is_strict: bool) -> Node:
     """Return the node whose listpack has these elements."""
     try:
         count, deleted, field_count = map(int, texts[:3])
@@ -248,7 +314,9 @@ def _node_of(first_id: int, texts: list[bytes]) -> Node:
                 bodies.append(body_of(entry))
     except (ValueError, IndexError):
         raise BadPayload from None
-    if not ids or (len(ids), had) != (count, count + deleted) or any(one >= next_id for one, next_id in pairwise(ids)):
+    if is_strict and (not ids or (len(ids), had) != (count, count + deleted)):
+        raise BadPayload
+    if any(one >= next_id for one, next_id in pairwise(ids)):
         raise BadPayload
     size = len(listpack_of(texts)) - number_bytes(count) - number_bytes(deleted) + 4
     return Node(ids, bodies, Kept(first_id, fields, last_id, had, size))
@@ -260,7 +328,8 @@ def _id_at(first_id: int, milliseconds: int, sequence: int) -> int:
     return (first_ms + milliseconds & SEQUENCE_MAX) << SEQUENCE_BITS | first_sequence + sequence & SEQUENCE_MAX
 
 
-def _read_group(reader: _Reader, stream: Stream, rdb_type: int) -> None:
+def _read_group(reader: _Reader, stream: Stream) -> None:
+    rdb_type = reader.rdb_type
     name, last_id = reader.text(), reader.entry_id()
     read = stream.count_up_to(last_id) if rdb_type == STREAM_5 else reader.length()
     group = Group(last_id, None if read is None or read >= COUNTER_MAX else read)
@@ -276,7 +345,7 @@ def _read_group(reader: _Reader, stream: Stream, rdb_type: int) -> None:
         if consumer in group.consumers:
             raise BadPayload
         seen_ms = reader.time_ms()
-        active_ms = reader.time_ms() if rdb_type == STREAM_7_2 else seen_ms
+        active_ms = reader.time_ms() if rdb_type >= STREAM_7_2 else seen_ms
         stream.add_consumer(group, consumer, seen_ms).active_ms = active_ms
         for _ in each(range(reader.count())):
             entry_id = reader.raw_id()
@@ -284,5 +353,12 @@ def _read_group(reader: _Reader, stream: Stream, rdb_type: int) -> None:
             if given is None:
                 raise BadPayload
             stream.deliver(group, entry_id, Delivery(consumer, *given))
+    if rdb_type >= STREAM_8_8:
+        for _ in each(range(reader.count())):
+            entry_id = reader.raw_id()
+            given = deliveries.pop(entry_id)
+            if given is None:
+                raise BadPayload
+            stream.release(group, entry_id, given[1])
     if len(deliveries):
-        raise BadPayload  # every pending entry must belong to a consumer
+        raise BadPayload  # every other pending entry must belong to a consumer

@@ -11,6 +11,7 @@ Reference: redis/src/t_stream.c, streamAppendItem; redis/src/listpack.c, lpEncod
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 
@@ -124,6 +125,14 @@ class Entries(IdMap[bytes]):
     def nodes(self) -> list[Node]:
         """Return all nodes. The caller must not change them."""
         return cast("list[Node]", self._blocks)
+
+    def ids_by_node(self) -> Iterator[list[int]]:
+        """Yield the ids of each node, oldest first. The caller may remove those that it has got."""
+        at = 0
+        while at < len(self._blocks):
+            ids = self._blocks[at].ids.copy()
+            yield ids
+            at = bisect_right(self._firsts, ids[-1])
 
     def nodes_of(self, position: int, count: int) -> Iterator[tuple[Node, int, int]]:
         """Yield the nodes that hold ``count`` entries from a position, each with the slice of its entries."""

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import google_crc32c
 import msgspec
 
 from kvservice.structures.id_map import ALL, IdMap
+from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
 from kvservice.structures.stream_nodes import (
     NODE_BYTES_MAX,
     NODE_ENTRIES_MAX,
@@ -32,7 +34,8 @@ from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
 from persistence.compiled import load
 
 ID_BYTES: Final = 16
-ID_MAX: Final = (1 << 128) - 1
+ID_BITS: Final = 128
+ID_MAX: Final = (1 << ID_BITS) - 1
 
 EMPTY_BYTES: Final = 900
 """What an empty stream costs."""
@@ -51,6 +54,10 @@ texts_in: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 """Unpacks them."""
 _kept_node: Final = msgspec.msgpack.Decoder(tuple[bytes, tuple[list[bytes], bytes, bytes, int, int]]).decode
 _STREAM, _NODE, _ENTRY, _GROUP, _CONSUMER, _DELIVERY = b"S", b"N", b"E", b"G", b"C", b"D"
+_RELEASED, _IDEMPOTENCE, _PRODUCER = b"R", b"I", b"P"
+"""These pieces exist from feature level 3 on."""
+_RELEASED_FIRST: Final = -1 << 256
+"""Below every key that a delivery time and an id can form in ``Group.by_time``."""
 
 
 class Delivery(NamedTuple):
@@ -61,6 +68,32 @@ class Delivery(NamedTuple):
     """Time of the last delivery."""
     times: int
     """The delivery count."""
+
+
+class Released(NamedTuple):
+    """A pending entry that XNACK took from its consumer. Its repr enters the digest, so its names must not change."""
+
+    turn: int
+    """Orders the released entries of a group, which are claimed in the order of their release."""
+    times: int
+
+    @property
+    def consumer(self) -> bytes:
+        """The owner that replies show."""
+        return b""
+
+    @property
+    def time_ms(self) -> int:
+        """The delivery time that replies show, by which the entry has been idle since 1970."""
+        return 0
+
+
+PendingEntry: TypeAlias = Delivery | Released
+
+
+def place_in_time(entry_id: int, pending: PendingEntry) -> int:
+    """Return the key of a pending entry in ``Group.by_time``."""
+    return _RELEASED_FIRST + pending.turn if isinstance(pending, Released) else pending.time_ms << ID_BITS | entry_id
 
 
 class Consumer:
@@ -85,28 +118,52 @@ class Consumer:
 class Group:
     """A consumer group."""
 
-    __slots__ = ("consumers", "last_id", "pending", "read")
+    __slots__ = ("by_time", "consumers", "last_id", "pending", "read", "released")
 
     def __init__(self, last_id: int, read: int | None) -> None:
         self.last_id = last_id
         """The id of the last delivered entry."""
         self.read = read
         """How many entries were read, as Redis counts them for the lag; None if that is not known."""
-        self.pending: IdMap[Delivery] = IdMap()
+        self.pending: IdMap[PendingEntry] = IdMap()
+        self.released: IdMap[int] = IdMap()
+        """The ids of the released entries, by turn."""
+        self.by_time: IdMap[int] | None = None
+        """An index of the pending ids in the order in which XREADGROUP CLAIM takes them. It may lack deleted entries.
+        Only CLAIM builds it, and no snapshot has it, so one node may have it and another not."""
         self.consumers: dict[bytes, Consumer] = {}
 
     def copy(self) -> Group:
         """Return an independent copy."""
         new = Group(self.last_id, self.read)
-        new.pending = self.pending.copy()
+        new.pending, new.released = self.pending.copy(), self.released.copy()
+        new.by_time = None if self.by_time is None else self.by_time.copy()
         new.consumers = {name: consumer.copy() for name, consumer in self.consumers.items()}
         return new
+
+    def index(self, entry_id: int, pending: PendingEntry) -> None:
+        """Add a pending entry to ``by_time``, if that exists."""
+        if self.by_time is not None:
+            self.by_time.put(place_in_time(entry_id, pending), entry_id)
+
+    def unindex(self, entry_id: int, pending: PendingEntry) -> None:
+        """Remove a pending entry from ``by_time``, if it is there."""
+        if self.by_time is not None:
+            self.by_time.pop(place_in_time(entry_id, pending))
+
+    def disown(self, entry_id: int, pending: PendingEntry) -> None:
+        """Remove a pending entry from everything but ``pending``."""
+        if isinstance(pending, Released):
+            self.released.pop(pending.turn)
+        else:
+            self.consumers[pending.consumer].pending.pop(entry_id)
+        self.unindex(entry_id, pending)
 
 
 class Stream:
     """One stream."""
 
-    __slots__ = ("added", "deleted_id", "encoding", "entries", "groups", "heap", "last_id")
+    __slots__ = ("added", "deleted_id", "encoding", "entries", "groups", "heap", "idempotence", "last_id")
 
     def __init__(self) -> None:
         self.entries = Entries()
@@ -118,7 +175,10 @@ class Stream:
         self.added = 0
         """How many entries were ever added."""
         self.groups: dict[bytes, Group] = {}
+        self.idempotence: Idempotence | None = None
+        """None until the stream is configured for idempotent XADD, or gets one."""
         self.heap = EMPTY_BYTES
+        """The cost without ``idempotence``."""
         self.encoding = 0
 
     def __len__(self) -> int:
@@ -126,15 +186,15 @@ class Stream:
         length = 1 + self.entries.n
         for group in self.groups.values():
             length += 1 + len(group.consumers) + len(group.pending)
-        return length
+        return length if self.idempotence is None else length + 1 + len(self.idempotence)
 
     @property
     def cost(self) -> int:
         """Estimated memory in bytes, updated on every change."""
-        return self.heap
+        return self.heap if self.idempotence is None else self.heap + self.idempotence.heap
 
     def __sizeof__(self) -> int:
-        return self.heap
+        return self.cost
 
     # -- entries ------------------------------------------------------------------------------------------------------
 
@@ -154,11 +214,17 @@ class Stream:
 
     def remove(self, entry_id: int) -> bool:
         """Delete an entry; return whether it existed."""
+        if not self.drop(entry_id):
+            return False
+        self.deleted_id = max(self.deleted_id, entry_id)
+        return True
+
+    def drop(self, entry_id: int) -> bool:
+        """Remove an entry as trimming does, which leaves ``deleted_id`` as it is; return whether it existed."""
         body = self.entries.pop(entry_id)
         if body is None:
             return False
         self.heap -= ENTRY_BYTES + len(body)
-        self.deleted_id = max(self.deleted_id, entry_id)
         return True
 
     def load_node(self, node: Node) -> None:
@@ -220,6 +286,8 @@ class Stream:
         """Remove a consumer with its pending entries; return how many those were."""
         consumer = group.consumers.pop(name)
         group.pending.pop_all(consumer.pending)
+        if consumer.pending:
+            group.by_time = None  # The next CLAIM builds it again, and can pause for that.
         self.heap -= CONSUMER_BYTES + len(name) + DELIVERY_BYTES * len(consumer.pending)
         return len(consumer.pending)
 
@@ -228,14 +296,29 @@ class Stream:
         before = group.pending.get(entry_id)
         if before is None:
             self.heap += DELIVERY_BYTES
-        elif before.consumer != delivery.consumer:
-            group.consumers[before.consumer].pending.pop(entry_id)
+        else:
+            group.disown(entry_id, before)
         group.pending.put(entry_id, delivery)
         group.consumers[delivery.consumer].pending.put(entry_id, None)
+        group.index(entry_id, delivery)
+
+    def release(self, group: Group, entry_id: int, times: int) -> None:
+        """Make an entry pending without an owner, behind the group's other released entries."""
+        self._put_released(group, entry_id, Released((group.released.last or 0) + 1, times))
+
+    def _put_released(self, group: Group, entry_id: int, released: Released) -> None:
+        before = group.pending.get(entry_id)
+        if before is None:
+            self.heap += DELIVERY_BYTES
+        else:
+            group.disown(entry_id, before)
+        group.pending.put(entry_id, released)
+        group.released.put(released.turn, entry_id)
+        group.index(entry_id, released)
 
     def deliver_all(self, group: Group, ids: list[int], delivery: Delivery) -> None:
         """Make ascending entries pending for a consumer. Hot path when they are above all pending entries."""
-        if (group.pending.last or 0) >= ids[0]:
+        if (group.pending.last or 0) >= ids[0] or group.by_time is not None:
             for entry_id in ids:
                 self.deliver(group, entry_id, delivery)
             return
@@ -243,12 +326,21 @@ class Stream:
         group.consumers[delivery.consumer].pending.put_above(ids, None)
         self.heap += DELIVERY_BYTES * len(ids)
 
+    def deliver_again(self, group: Group, ids: list[int], after: Callable[[PendingEntry], Delivery]) -> None:
+        """Update ascending pending entries that keep their consumer."""
+        if group.by_time is None:
+            group.pending.change_all(ids, after)
+            return
+        for entry_id, last in zip(ids, group.pending.values_of(ids), strict=True):
+            assert last is not None, "what a consumer has pending is pending in its group"
+            self.deliver(group, entry_id, after(last))
+
     def confirm(self, group: Group, entry_id: int) -> bool:
         """Acknowledge an entry; return whether it was pending."""
         delivery = group.pending.pop(entry_id)
         if delivery is None:
             return False
-        group.consumers[delivery.consumer].pending.pop(entry_id)
+        group.disown(entry_id, delivery)
         self.heap -= DELIVERY_BYTES
         return True
 
@@ -260,6 +352,7 @@ class Stream:
         new.entries, new.groups = self.entries.copy(), {name: group.copy() for name, group in self.groups.items()}
         new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
         new.heap, new.encoding = self.heap, self.encoding
+        new.idempotence = None if self.idempotence is None else self.idempotence.copy()
         return new
 
     def items(self, first: int = 0, count: int = ALL) -> list[bytes]:
@@ -282,6 +375,9 @@ class Stream:
                 pieces.append(_CONSUMER + _encode([name, consumer, each.seen_ms, each.active_ms]))
             yield len(pieces), partial(_part_of, pieces)
             yield len(group.pending), partial(_deliveries_of, name, group.pending)
+        if self.idempotence is not None:
+            yield 1, partial(_part_of, [_IDEMPOTENCE + _encode(self.idempotence.head)])
+            yield len(self.idempotence), partial(_producers_of, self.idempotence)
 
     def extend(self, items: list[bytes]) -> None:
         """Add pieces that ``items`` returned, in order."""
@@ -308,14 +404,33 @@ class Stream:
                 self._consumer_of(name, delivery[0], 0)
                 self.deliver(self.groups[name], int.from_bytes(rest[:ID_BYTES], "big"), Delivery(*delivery))
             else:
-                raise ValueError(f"no piece of a stream: {kind!r}")
+                self._load_newer(kind, rest)
 
-    def _consumer_of(self, group: bytes, name: bytes, seen_ms: int) -> Consumer:
-        """Return a consumer, creating it and its group if a piece is loaded without the earlier ones."""
-        if group not in self.groups:
-            self.add_group(group, Group(0, None))
-        consumers = self.groups[group].consumers
-        return consumers.get(name) or self.add_consumer(self.groups[group], name, seen_ms)
+    def _load_newer(self, kind: bytes, rest: bytes) -> None:
+        """Add a piece of feature level 3."""
+        if kind == _RELEASED:
+            name, *released = msgspec.msgpack.decode(rest[ID_BYTES:])
+            self._put_released(self._group_of(name), int.from_bytes(rest[:ID_BYTES], "big"), Released(*released))
+        elif kind == _IDEMPOTENCE:
+            self.idempotence = Idempotence(*msgspec.msgpack.decode(rest))
+        elif kind == _PRODUCER:
+            name, ids = msgspec.msgpack.decode(rest)
+            if self.idempotence is None:
+                self.idempotence = Idempotence(DURATION_S, IDS_MAX)
+            self.idempotence.load(name, {each: int.from_bytes(entry_id, "big") for each, entry_id in ids})
+        else:
+            raise ValueError(f"no piece of a stream: {kind!r}")
+
+    def _group_of(self, name: bytes) -> Group:
+        """Return a group, creating it if a piece is loaded without the earlier ones."""
+        if name not in self.groups:
+            self.add_group(name, Group(0, None))
+        return self.groups[name]
+
+    def _consumer_of(self, group_name: bytes, name: bytes, seen_ms: int) -> Consumer:
+        """Return a consumer, creating it if a piece is loaded without the earlier ones."""
+        group = self._group_of(group_name)
+        return group.consumers.get(name) or self.add_consumer(group, name, seen_ms)
 
     def digest(self) -> int:
         """Return a checksum of the content. Each block caches its own until it changes."""
@@ -325,12 +440,16 @@ class Stream:
             consumers = [(each, by.seen_ms, by.active_ms) for each, by in sorted(group.consumers.items())]
             total += int(google_crc32c.value(repr((name, group.last_id, group.read, consumers)).encode()))
             total += group.pending.digest() * (google_crc32c.value(name) | 1)
+        if self.idempotence is not None:
+            total += self.idempotence.digest()
         return total & ALL
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped stream; return whether more is left."""
         if self.groups:
             del self.groups[next(iter(self.groups))]
+            return True
+        if self.idempotence is not None and self.idempotence.free(blocks):
             return True
         return self.entries.free(blocks)
 
@@ -377,9 +496,18 @@ def _node_of(piece: bytes) -> tuple[int, bytes, Kept]:
     return int.from_bytes(piece[:ID_BYTES], "big"), body, kept
 
 
-def _deliveries_of(group: bytes, pending: IdMap[Delivery], first: int, count: int) -> list[bytes]:
-    found = pending.items(first, count)
-    return [_DELIVERY + _id_bytes(each) + _encode([group, *delivery]) for each, delivery in found]
+def _deliveries_of(group: bytes, pending: IdMap[PendingEntry], first: int, count: int) -> list[bytes]:
+    return [
+        (_RELEASED if isinstance(each, Released) else _DELIVERY) + _id_bytes(entry_id) + _encode([group, *each])
+        for entry_id, each in pending.items(first, count)
+    ]
+
+
+def _producers_of(idempotence: Idempotence, first: int, count: int) -> list[bytes]:
+    return [
+        _PRODUCER + _encode([name, [(each, _id_bytes(entry_id)) for each, entry_id in ids.items()]])
+        for name, ids in islice(idempotence.producers(first), count)
+    ]
 
 
 def _id_bytes(number: int) -> bytes:

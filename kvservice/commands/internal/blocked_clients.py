@@ -10,6 +10,8 @@ A wait is one blocked command of one client, and has a unique name. In the log:
     REDAN.UNWAIT.DOUBT <wait> …                 ends none, answers how many exist, and keeps the others from starting
     REDAN.UNWAIT.EXPIRED <key> …                reruns the blocked commands that need these keys to exist: they end with
                                                 their error if a key is gone
+    REDAN.UNWAIT.DUE <key> …                    reruns the commands that are blocked on these keys, which time alone
+                                                may have made ready
     REDAN.UNWAIT.NODE <prefix> <index>          ends the waits of a node that is gone, whose names have that prefix, and
                                                 puts back the elements that they took after that log index
     REDAN.GIVE.BACK <reply> <command …>         puts back the elements taken for one client that had disconnected
@@ -40,6 +42,7 @@ LOOK: Final = b"REDAN.LOOK."
 UNWAIT: Final = b"REDAN.UNWAIT"
 DOUBT: Final = b"REDAN.UNWAIT.DOUBT"
 EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
+DUE: Final = b"REDAN.UNWAIT.DUE"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
 TOGETHER: Final = b"REDAN.TOGETHER"
@@ -74,6 +77,15 @@ def expired(context: Context, args: Args) -> Reply:
     table = context.tables.of(BlockedClientTable)
     for key in args[1:]:
         table.lost(context.db.index, bytes(key))
+    return OK
+
+
+@command.internal(DUE, -2, "write", level=3)
+def due(context: Context, args: Args) -> Reply:
+    """Mark these keys as ready, so that the commands that are blocked on them run again."""
+    table = context.tables.of(BlockedClientTable)
+    for key in args[1:]:
+        table.filled(context.db.index, bytes(key))
     return OK
 
 

@@ -45,11 +45,13 @@ def _run(context: Context, args: Args) -> Reply:
 
 
 def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
+    is_due = inner.is_due
     blocking = Blocking(
         inner.type_name,
         lambda args: inner.timeout_ms(args[COMMAND_AT:]),
         lambda args: inner.keys(args[COMMAND_AT:]),
         needs_key=inner.needs_key,
+        is_due=None if is_due is None else lambda args: is_due(args[COMMAND_AT:]),
     )
     return wrapping(
         ONCE, spec, _run, -(COMMAND_AT + 1), find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]), blocking=blocking

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from kvservice.errors import NoGroup, RequestError
 from kvservice.keyspace.events import STREAM
+from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.table import QUOTED_BYTES_MAX, Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import Consumer, Group
+from replication.feature_level import CORRECTED_LEVEL
 
 
 def quoted(name: bytes) -> str:
@@ -61,6 +63,11 @@ def added(ctx: Context, key: bytes, stream: Stream, group: Group, name: bytes) -
     if ctx.on_event is not None:
         ctx.on_event(STREAM, b"xgroup-createconsumer", key)
     return consumer
+
+
+def one_more(times: int, level: int) -> int:
+    """Return a delivery count after another delivery. The highest one, which XNACK FATAL sets, stays as it is."""
+    return times if times >= INT64_MAX and level >= CORRECTED_LEVEL else times + 1
 
 
 def noted(ctx: Context, stream: Stream, cost_before: int, changes: int = 1) -> None:

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import closed, found, opened, read
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.streams.consumers import noted
 from kvservice.commands.streams.ids import id_of, shown
-from kvservice.commands.streams.trimming import Options, trimmed
+from kvservice.commands.streams.producers import NO_KEY, content_id, record
+from kvservice.commands.streams.trimming import Options, entries_to_check, level_of, trimmed
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.pausing import each
@@ -27,23 +29,23 @@ from replication.feature_level import CORRECTED_LEVEL
 NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
 EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add more items"
-NO_KEY: Final = "no such key"
-DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), adds=True)
+DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), CORRECTED_LEVEL, adds=True)
 
 command = CommandGroup("stream")
 
 
 @command(
-    "xadd key:0 [NOMKSTREAM@6.2.0] [trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | "
-    "~=approximately:token>] threshold [LIMIT=count:integer@6.2.0])] id_or_auto<*=auto_id:token | id> "
-    "field_value(field value)+", "write denyoom fast", keys="RW update", since="5.0.0", level=2,
+    "xadd key:0 [NOMKSTREAM@6.2.0] [condition<KEEPREF | DELREF | ACKED>] "
+    "[idmp<IDMPAUTO=pid | IDMP=idmp(pid iid)>@8.6.0] [trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | "
+    "~=approximately:token>] threshold [LIMIT=count:integer@6.2.0])] id-selector<*=auto-id:token | id> "
+    "data(field value)+", "write denyoom fast", keys="RW update", since="5.0.0", level=2,
     complexity="O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
-    tips="nondeterministic_output",
+    tips="nondeterministic_output", find_level=level_of,
 )  # fmt: skip
 def xadd(ctx: Context, args: Args) -> Reply:
     """Adds an entry to a stream."""
     key = args[1]
-    options = DEFAULT_OPTIONS if args[2] == b"*" else Options(args, adds=True)
+    options = DEFAULT_OPTIONS if args[2] == b"*" else Options(args, ctx.tables.level, adds=True)
     texts = args[options.id_at + 1 :]
     if not texts or len(texts) % 2:
         raise RequestError("wrong number of arguments for 'xadd' command")
@@ -52,9 +54,16 @@ def xadd(ctx: Context, args: Args) -> Reply:
     if not options.makes_stream and found(ctx, key, Stream) is None:
         return None
     stream = opened(ctx, key, Stream)
+    if options.drops_references:
+        ctx.expect(entries_to_check(stream, options))
+    idempotent_id = b"" if options.producer is None else options.idempotent_id or content_id(texts)
+    if options.producer is not None and (known := _repeated(ctx, stream, options.producer, idempotent_id)) is not None:
+        return shown(known)
     entry_id = _next_id(stream.last_id, options, ctx.clock.now_ms)
     cost, limits = stream.cost, ctx.thresholds
     stream.add(entry_id, texts, limits.stream_node_max_entries, limits.stream_node_max_bytes)
+    if options.producer is not None:
+        record(ctx, stream, options.producer, idempotent_id, entry_id)
     gone = trimmed(stream, options, limits) if options.trims else 0
     closed(ctx, key, stream, cost)
     if ctx.on_event is not None:
@@ -62,6 +71,16 @@ def xadd(ctx: Context, args: Args) -> Reply:
         if gone:
             ctx.on_event(STREAM, b"xtrim", key)
     return shown(entry_id)
+
+
+def _repeated(ctx: Context, stream: Stream, producer: bytes, idempotent_id: bytes) -> int | None:
+    """If an XADD is a duplicate, count it and return the id of the entry that it repeats."""
+    idempotence = stream.idempotence
+    if idempotence is None or (known := idempotence.entry_of(producer, idempotent_id, ctx.clock.now_ms)) is None:
+        return None
+    idempotence.duplicates += 1
+    noted(ctx, stream, stream.cost)
+    return known
 
 
 def _next_id(last_id: int, options: Options, now_ms: int) -> int:
@@ -109,16 +128,19 @@ def xdel(ctx: Context, args: Args) -> Reply:
 
 @command(
     "xtrim key:0 trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | ~=approximately:token>] threshold "
-    "[LIMIT=count:integer@6.2.0])", "write", keys="RW delete", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of entries removed", tips="nondeterministic_output",
+    "[LIMIT=count:integer@6.2.0] [condition<KEEPREF | DELREF | ACKED>])", "write", keys="RW delete", since="5.0.0",
+    level=2, complexity="O(N) where N is the number of entries removed", tips="nondeterministic_output",
+    find_level=level_of,
 )  # fmt: skip
 def xtrim(ctx: Context, args: Args) -> Reply:
     """Removes the oldest entries of a stream."""
     key = args[1]
-    options = Options(args, adds=False)
+    options = Options(args, ctx.tables.level, adds=False)
     if found(ctx, key, Stream) is None:
         return 0
     stream = opened(ctx, key, Stream)
+    if options.drops_references:
+        ctx.expect(entries_to_check(stream, options))
     cost = stream.cost
     count = trimmed(stream, options, ctx.thresholds)
     if count:
@@ -147,6 +169,9 @@ def xsetid(ctx: Context, args: Args) -> Reply:
         raise RequestError("The entries_added specified in XSETID is smaller than the target stream length")
     stream = opened(ctx, key, Stream)
     before = stream.last_id, stream.added, stream.deleted_id
+    if last_id < stream.last_id:
+        for group in stream.groups.values():
+            group.by_time = None  # It may lack the ids of trimmed entries, which can now be added again.
     stream.last_id = last_id
     if added is not None:
         stream.added = added

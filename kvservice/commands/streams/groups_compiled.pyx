@@ -2,7 +2,8 @@
 """The fast paths of a consumer's loop: XREADGROUP of the new entries of one stream, and XACK.
 
 Everything else goes to the Python fallbacks in reading_groups.py and pending.py: other arguments, new consumers, reads
-long enough to need pauses, and every error except WRONGTYPE.
+long enough to need pauses, groups with released entries or an index for CLAIM, and every
+error except WRONGTYPE.
 
 Guarantees: the same replies, streams and accounting as the fallbacks.
 """
@@ -162,7 +163,7 @@ def xreadgroup(ctx, args):
     key, name = args[at + 1], args[3]
     stream = found(ctx, key, Stream)
     group = None if stream is None else (<dict>stream.groups).get(args[2])
-    if group is None or name not in <dict>group.consumers:
+    if group is None or name not in <dict>group.consumers or group.by_time is not None:
         return _xreadgroup(ctx, args)
     # Opening lets a running snapshot save the stream first.
     stream = opened(ctx, key, Stream)
@@ -175,11 +176,13 @@ def xreadgroup(ctx, args):
     if not ids:
         return NULL_ARRAY
     read = group.read
-    if read is not None and stream.deleted_id < ids[0]:
+    last_id = group.last_id
+    # No entry after the group's last one was deleted or trimmed.
+    if read is not None and stream.deleted_id < last_id and stream.entries._firsts[0] <= last_id:
         group.read = read + len(ids)
         group.last_id = ids[len(ids) - 1]
     else:
-        note_read(stream, group, ids)
+        note_read(stream, group, ids, ctx.tables.level)
     cost = stream.heap
     if keeps_pending:
         _deliver_all(stream, group, consumer, ids, tuple.__new__(Delivery, (name, now_ms, 1)))
@@ -217,6 +220,8 @@ def xack(ctx, args):
     group = (<dict>stream.groups).get(args[2])
     if group is None:
         return 0
+    if group.by_time is not None or group.released.n:
+        return _xack(ctx, args)
     for entry_id in ids:
         delivery = _pop(group.pending, entry_id)
         if delivery is not None:

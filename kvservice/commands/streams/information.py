@@ -3,7 +3,10 @@
 Redis also reports the size of its radix tree. Redan has no such tree, and reports the number of stream nodes plus one
 for the root.
 
-Guarantees: the same values as in Redis 7.2 after the same commands, except ``radix-tree-nodes`` of a long stream.
+Clients such as go-redis reject fields that they do not know. So a stream has the fields of Redis 8 about idempotent
+XADD only once it uses that, and a group has ``nacked-count`` only while it has released entries.
+
+Guarantees: the same values as in Redis after the same commands, except ``radix-tree-nodes`` of a long stream.
 Reference: the Redis command pages of XINFO.
 """
 
@@ -20,12 +23,13 @@ from kvservice.commands.streams.ids import entries_shown, shown
 from kvservice.commands.streams.progress import lag_of
 from kvservice.commands.streams.reading import entries_after
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import pieces
+from kvservice.keyspace.pausing import paced, pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL, Held, IdMap
+from kvservice.structures.idempotence import Idempotence
 from kvservice.structures.streams import ID_MAX, Consumer, Group
 
 SHOWN_COUNT: Final = 10
@@ -63,14 +67,30 @@ def _first_of(pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
         yield from pending.items(places[0], len(places)) if places else ()
 
 
-def _whole_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply:
+def _about_producers(ctx: Context, idempotence: Idempotence) -> dict[Reply, Reply]:
+    ctx.expect(len(idempotence) * idempotence.ids_max)
+    is_live = idempotence.lowest_id(ctx.clock.now_ms).__le__
+    counts = [sum(map(is_live, ids.values())) for _, ids in paced(idempotence.producers())]
+    return {
+        b"idmp-duration": idempotence.duration_s,
+        b"idmp-maxsize": idempotence.ids_max,
+        b"pids-tracked": len(counts) - counts.count(0),
+        b"iids-tracked": sum(counts),
+        b"iids-added": idempotence.added,
+        b"iids-duplicates": idempotence.duplicates,
+    }
+
+
+def _whole_group(ctx: Context, stream: Stream, name: bytes, group: Group, count: int) -> Reply:
     pending = _first_of(group.pending, count)
+    released: dict[Reply, Reply] = {b"nacked-count": len(group.released)} if group.released else {}
     return {
         b"name": name,
         b"last-delivered-id": shown(group.last_id),
         b"entries-read": group.read,
-        b"lag": lag_of(stream, group),
+        b"lag": lag_of(stream, group, ctx.tables.level),
         b"pel-count": len(group.pending),
+        **released,
         b"pending": [[shown(entry_id), each.consumer, each.time_ms, each.times] for entry_id, each in pending],
         b"consumers": [
             _whole_consumer(group, each, consumer, count) for each, consumer in sorted(group.consumers.items())
@@ -131,7 +151,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
             b"pending": len(group.pending),
             b"last-delivered-id": shown(group.last_id),
             b"entries-read": group.read,
-            b"lag": lag_of(stream, group),
+            b"lag": lag_of(stream, group, ctx.tables.level),
         }
         for name, group in sorted(stream.groups.items())
     ]
@@ -156,6 +176,8 @@ def about_stream(ctx: Context, args: Args) -> Reply:
         b"entries-added": stream.added,
         b"recorded-first-entry-id": shown(entries.first or 0),
     }
+    if stream.idempotence is not None:
+        figures |= _about_producers(ctx, stream.idempotence)
     if count is None:
         first = entries_shown(stream.between(0, ID_MAX, 1))
         last = entries_shown(stream.between_reversed(ID_MAX, 0, 1))
@@ -167,5 +189,5 @@ def about_stream(ctx: Context, args: Args) -> Reply:
     ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.values()])))
     return figures | {
         b"entries": entries_after(ctx, stream, 0, count),
-        b"groups": [_whole_group(stream, name, group, count) for name, group in sorted(stream.groups.items())],
+        b"groups": [_whole_group(ctx, stream, name, group, count) for name, group in sorted(stream.groups.items())],
     }

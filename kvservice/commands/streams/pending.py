@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.consumers import group_of, noted, quoted, seen
+from kvservice.commands.streams.consumers import group_of, noted, one_more, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each, pause
@@ -21,7 +21,7 @@ from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
-from kvservice.structures.streams import ID_MAX, Delivery, Group
+from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released
 from persistence.compiled import load
 
 PIECE: Final = 100
@@ -110,10 +110,10 @@ def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
             _deliveries(group, wanted.first, wanted.last, wanted.consumer)
         ):
             ctx.expect(looked_at)
-            idle_ms = now_ms - delivery.time_ms
-            if wanted.idle_ms and idle_ms < wanted.idle_ms:
+            idle_ms, is_released = now_ms - delivery.time_ms, isinstance(delivery, Released)
+            if wanted.idle_ms and idle_ms < wanted.idle_ms and not is_released:
                 continue
-            found.append([shown(entry_id), delivery.consumer, max(0, idle_ms), delivery.times])
+            found.append([shown(entry_id), delivery.consumer, -1 if is_released else max(0, idle_ms), delivery.times])
             if len(found) == wanted.count_max:
                 break
     return found
@@ -121,7 +121,7 @@ def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
 
 def _deliveries(
     group: Group, first: int, last: int = ID_MAX, consumer: bytes | None = None
-) -> Iterator[tuple[int, Delivery]]:
+) -> Iterator[tuple[int, PendingEntry]]:
     """Yield the pending entries in a range of ids, of one consumer or of all. The group may change meanwhile."""
     while first <= last:
         if consumer is None:
@@ -167,7 +167,7 @@ class Claim:
         self._consumer = seen(ctx, args[1], stream, group, args[3])
         self._cost = stream.cost
 
-    def take(self, entry_id: int, delivery: Delivery | None) -> None:
+    def take(self, entry_id: int, delivery: PendingEntry | None) -> None:
         """Claim an entry, pending or not. If it was deleted from the stream, drop it from the pending entries."""
         stream, group, terms = self._stream, self._group, self._terms
         texts = stream.texts_of(entry_id)
@@ -177,13 +177,14 @@ class Claim:
             return
         times = 1
         if delivery is not None:
-            if terms.idle_ms > 0 and self._now_ms - delivery.time_ms < terms.idle_ms:
+            is_recent = terms.idle_ms > 0 and self._now_ms - delivery.time_ms < terms.idle_ms
+            if is_recent and not isinstance(delivery, Released):
                 return
             times = delivery.times
         if terms.times >= 0:
             times = terms.times
         elif not terms.wants_ids:
-            times += 1
+            times = one_more(times, self._ctx.tables.level)
         stream.deliver(group, entry_id, Delivery(self._name, terms.time_ms, times))
         self._consumer.active_ms = self._now_ms
         self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts)])

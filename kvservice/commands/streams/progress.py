@@ -1,40 +1,51 @@
 """The progress of a consumer group: its counter of entries read, and its lag.
 
-The counter becomes invalid when an entry is deleted that the group has not read yet. Both numbers are then unknown
-until the group reaches an entry whose position in the stream is certain.
+The counter becomes invalid when an entry is deleted or trimmed that the group has not read yet. Both numbers are then
+unknown until the group reaches an entry whose position in the stream is certain.
 
-Guarantees: the same numbers as in Redis 7.2 after the same commands.
+Guarantees: from feature level 3 on, the same numbers as in Redis 7.2 and 8.8 after the same commands. Older entries
+replay with those of Redis 7.0, which does not notice that a trim has passed a group.
 Reference: the Redis command page of XINFO GROUPS, "Consumer group lag".
 """
 
 from __future__ import annotations
 
 from kvservice.structures.streams import Group, Stream
+from replication.feature_level import CORRECTED_LEVEL
 
 
-def lag_of(stream: Stream, group: Group) -> int | None:
+def lag_of(stream: Stream, group: Group, level: int) -> int | None:
     """Return how many entries a group has still to read; None if that is not known."""
     if not stream.added:
         return 0
+    first = stream.entries.first
+    if level >= CORRECTED_LEVEL and (first is None or max(group.last_id, stream.deleted_id) < first):
+        return len(stream.entries)
     read = group.read
     if read is None or _misses_entries(stream, group.last_id):
-        read = stream.count_up_to(group.last_id)
+        read = _count_up_to(stream, group.last_id, level)
     return None if read is None else stream.added - read
 
 
-def note_read(stream: Stream, group: Group, ids: list[int]) -> None:
-    """Advance a group over some entries, given in order, that it had not read before; hot."""
-    read = group.read
-    if read is not None and not _misses_entries(stream, ids[0]):
-        group.read = read + len(ids)
-    else:
-        for entry_id in ids:
-            if read is not None and not _misses_entries(stream, entry_id):
-                read += 1
-            else:
-                read = stream.count_up_to(entry_id)
-        group.read = read
-    group.last_id = ids[-1]
+def note_read(stream: Stream, group: Group, ids: list[int], level: int) -> None:
+    """Advance a group over some entries, given in order, that it had not read before. Hot path."""
+    read, last_id = group.read, group.last_id
+    for at, entry_id in enumerate(ids):
+        if level < CORRECTED_LEVEL:
+            is_next = not _misses_entries(stream, entry_id)
+        else:
+            is_next = last_id >= (stream.entries.first or 0) and not _misses_entries(stream, last_id)
+        if read is not None and is_next:
+            read += len(ids) - at
+            break
+        read, last_id = _count_up_to(stream, entry_id, level), entry_id
+    group.read, group.last_id = read, ids[-1]
+
+
+def _count_up_to(stream: Stream, entry_id: int, level: int) -> int | None:
+    if level >= CORRECTED_LEVEL and stream.entries and 0 < entry_id < stream.deleted_id:
+        return None
+    return stream.count_up_to(entry_id)
 
 
 def _misses_entries(stream: Stream, entry_id: int) -> bool:

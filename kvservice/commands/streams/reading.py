@@ -2,7 +2,8 @@
 
 ``Reading`` parses the arguments of XREADGROUP as well.
 
-Guarantees: the errors of Redis 7.2, in the same order. A new entry goes to all clients that are blocked on it.
+Guarantees: the errors of Redis, in the same order. A new entry goes to all clients that are blocked on it. Below
+feature level 3, CLAIM and the id ``+`` are unknown words.
 Leaves to the caller: blocking clients and timing them out (state_machine/tables/blocked_clients).
 Reference: redis/src/t_stream.c, xreadCommand.
 """
@@ -25,11 +26,13 @@ from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
+from replication.feature_level import CORRECTED_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL
 
 NEW_IN_GROUP: Final = (
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 )
 LAST: Final = b"$"
+LAST_ENTRY: Final = b"+"
 BLOCK: Final = b"BLOCK"
 REMEMBERED_BYTES_MAX: Final = 512
 
@@ -39,11 +42,13 @@ command = CommandGroup("stream")
 class Reading:
     """The parsed arguments of XREAD or XREADGROUP."""
 
-    __slots__ = ("block_ms", "consumer", "count", "group", "ids_at", "keeps_pending", "keys")
+    __slots__ = ("block_ms", "claim_ms", "consumer", "count", "group", "ids_at", "keeps_pending", "keys")
 
-    def __init__(self, args: Args) -> None:
+    def __init__(self, args: Args, level: int = NEWEST_LEVEL) -> None:
         self.block_ms: int | None = None
         """How long it blocks; 0 means for ever, and None not at all."""
+        self.claim_ms: int | None = None
+        """With CLAIM, how long a pending entry must have been idle."""
         self.count = ALL
         """The most entries to return from each stream."""
         self.group: bytes | None = None
@@ -54,7 +59,7 @@ class Reading:
         self.ids_at = 0
         """Where the ids begin, one for each key."""
         of_group = args[0].upper() == b"XREADGROUP"
-        self._read(args, of_group)
+        self._read(args, of_group, level)
         self._check(of_group)
 
     def _check(self, of_group: bool) -> None:
@@ -64,7 +69,7 @@ class Reading:
         if of_group and self.group is None:
             raise RequestError("Missing GROUP option for XREADGROUP")
 
-    def _read(self, args: Args, of_group: bool) -> None:
+    def _read(self, args: Args, of_group: bool, level: int) -> None:
         at, last = 1, len(args) - 1
         while at <= last:
             word = args[at].upper()
@@ -84,6 +89,10 @@ class Reading:
             elif word == b"NOACK":
                 _check_option(word, of_group)
                 self.keeps_pending = False
+            elif word == b"CLAIM" and at < last and level >= CORRECTED_LEVEL:
+                _check_option(word, of_group)
+                at += 1
+                self.claim_ms = _claim_ms_of(args[at])
             else:
                 raise RequestError(SYNTAX_ERROR)
             at += 1
@@ -99,9 +108,9 @@ class Reading:
         self.keys = args[first : self.ids_at]
 
 
-def reading_of(args: Args) -> Reading:
+def reading_of(args: Args, level: int) -> Reading:
     """Parse a command. Consumers send the same one again and again, so short ones are cached."""
-    return _remembered(tuple(args)) if sum(map(len, args)) <= REMEMBERED_BYTES_MAX else Reading(args)
+    return _remembered(tuple(args), level) if sum(map(len, args)) <= REMEMBERED_BYTES_MAX else Reading(args, level)
 
 
 _remembered: Final = lru_cache(1024)(Reading)
@@ -120,6 +129,23 @@ def _block_ms_of(text: bytes) -> int:
     if milliseconds > TIMEOUT_MS_MAX:
         raise RequestError("timeout is out of range")
     return milliseconds
+
+
+def _claim_ms_of(text: bytes) -> int:
+    milliseconds = integer(text, "min-idle-time is not an integer or out of range")
+    if milliseconds < 0:
+        raise RequestError("min-idle-time must be a positive integer")
+    return milliseconds
+
+
+def level_of(args: Args) -> int:
+    """Return the feature level that the arguments of an XREAD or XREADGROUP need."""
+    try:
+        reading = reading_of(args, NEWEST_LEVEL)
+    except RequestError:
+        return OLDEST_LEVEL
+    is_new = LAST_ENTRY in args[reading.ids_at :] if reading.group is None else reading.claim_ms is not None
+    return CORRECTED_LEVEL if is_new else OLDEST_LEVEL
 
 
 def keys_after_streams(args: Args) -> Sequence[bytes]:
@@ -160,19 +186,23 @@ def _with_ids(ctx: Context, args: Args) -> Args:
 @command(
     "xread [COUNT=count:integer] [BLOCK=milliseconds:integer] STREAMS=streams(key:0+ id+)", "readonly blocking",
     keys="RO access", since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned",
-    find_keys=keys_after_streams,
+    find_keys=keys_after_streams, find_level=level_of,
     blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, fixed=_with_ids),
     more_keys=(KeysAfter("STREAMS", 1, last=-1, limit=2),),
 )  # fmt: skip
 def xread(ctx: Context, args: Args) -> Reply:
     """Returns new entries of streams; may wait."""
-    reading = reading_of(args)
+    level = ctx.tables.level
+    reading = reading_of(args, level)
     with_new: list[tuple[bytes, Stream, int]] = []
     for key, text in zip(reading.keys, args[reading.ids_at :], strict=True):
         stream = read(ctx, key, Stream)
         if text == b">":
             raise RequestError(NEW_IN_GROUP)
-        if text != LAST:
+        if text == LAST_ENTRY and level >= CORRECTED_LEVEL:
+            if stream is not None and (last_id := stream.entries.last) is not None:
+                with_new.append((key, stream, last_id - 1))
+        elif text != LAST:
             known = id_of(text)
             if stream is not None and (stream.entries.last or 0) > known:
                 with_new.append((key, stream, known))

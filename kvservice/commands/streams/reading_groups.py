@@ -4,32 +4,49 @@ With BLOCK it waits for new entries (state_machine/tables/blocked_clients). Bloc
 which they arrived, and each entry goes to one consumer of the group. As in Redis, an entry that was delivered to a
 client which has disconnected stays pending for its consumer, and another one may claim it.
 
+With CLAIM, idle pending entries come before the new ones (claiming.py). If it blocks, it also waits for an entry to
+become idle (dispatch/clients/due_keys).
+
 Guarantees: errors are raised before anything has changed.
 Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadCommand, for the order of the checks.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from kvservice.commands.base.collections import found, opened
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.consumers import group_of, noted, seen
+from kvservice.commands.streams.claiming import claimed, may_be_claimed
+from kvservice.commands.streams.consumers import group_of, noted, one_more, seen
 from kvservice.commands.streams.ids import answered, id_of, shown
 from kvservice.commands.streams.progress import note_read
-from kvservice.commands.streams.reading import Reading, block_ms_of, in_pieces, keys_after_streams, reading_of, waits
+from kvservice.commands.streams.reading import (
+    LAST,
+    LAST_ENTRY,
+    Reading,
+    block_ms_of,
+    in_pieces,
+    keys_after_streams,
+    level_of,
+    reading_of,
+    waits,
+)
 from kvservice.errors import RequestError
+from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
 from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
 
 NO_END: Final = (
-    "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying "
-    "a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+    "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
+    "specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set."
 )
 NEW: Final = ID_MAX
 """Stands for ``>``. As in Redis, the highest possible id means the same."""
@@ -37,23 +54,37 @@ NEW: Final = ID_MAX
 command = CommandGroup("stream")
 
 
+def _is_due(args: Args) -> Callable[[object, int], bool] | None:
+    """For an XREADGROUP with CLAIM, return a test of whether a value may have an entry for it at some time."""
+    reading = Reading(args)
+    name, idle_ms = reading.group or b"", reading.claim_ms
+    if idle_ms is None:
+        return None
+
+    def is_due(value: object, now_ms: int) -> bool:
+        group = value.groups.get(name) if isinstance(value, Stream) else None
+        return group is not None and may_be_claimed(group, now_ms - idle_ms)
+
+    return is_due
+
+
 @command(
-    "xreadgroup GROUP=group_consumer(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] [NOACK] "
-    "STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
-    blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, needs_key=True), always_batched=True,
-    more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
+    "xreadgroup GROUP=group-block(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] "
+    "[CLAIM=min-idle-time:integer] [NOACK] STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access",
+    since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
+    blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, needs_key=True, is_due=_is_due),
+    always_batched=True, find_level=level_of, more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
 )  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
     """Gives new entries of streams to a consumer of a group; may wait.
 
     With an id in place of ``>``, it returns the consumer's pending entries after that id.
     """
-    reading = reading_of(args)
+    reading = reading_of(args, ctx.tables.level)
     name = reading.group
     assert name is not None, "an XREADGROUP without a group is refused"
     places = [_start_id(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
-    if reading.count >= LONG_ELEMENTS:
+    if reading.count >= LONG_ELEMENTS or reading.claim_ms is not None:
         ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
     answer = MapReply()
     for key, after_id in zip(reading.keys, places, strict=True):
@@ -63,6 +94,10 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
         cost = stream.cost
         if after_id != NEW:
             entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), after_id, reading.count)
+        elif reading.claim_ms is not None:
+            entries = _claimed_and_new(ctx, stream, group, reading, reading.claim_ms)
+            if not entries:
+                continue
         elif (stream.entries.last or 0) > group.last_id:
             entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count)
         else:
@@ -80,8 +115,8 @@ if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_co
 def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
-    if text == b"$":
-        raise RequestError(NO_END)
+    if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= CORRECTED_LEVEL):
+        raise RequestError(NO_END.format(text.decode()))
     return NEW if text == b">" else id_of(text)
 
 
@@ -91,9 +126,21 @@ def _left(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:
     assert stream is not None, "``_start_id`` has found it"
     group = stream.groups[reading.group or b""]
     if after_id == NEW:
-        return len(stream.entries.between(group.last_id + 1, ID_MAX, LONG_ELEMENTS))
+        new = len(stream.entries.between(group.last_id + 1, ID_MAX, min(reading.count, LONG_ELEMENTS)))
+        if reading.claim_ms is None:
+            return new
+        return new + (len(group.pending) if group.by_time is None else min(reading.count, len(group.pending)))
     consumer = group.consumers.get(reading.consumer)
-    return 0 if consumer is None else len(consumer.pending)
+    return 0 if consumer is None else min(reading.count, len(consumer.pending))
+
+
+def _claimed_and_new(ctx: Context, stream: Stream, group: Group, reading: Reading, idle_ms: int) -> list[Reply]:
+    """Deliver idle entries and then new ones, each with its idle time and earlier delivery count."""
+    entries = claimed(ctx, stream, group, reading.consumer, idle_ms, reading.count)
+    if entries:
+        group.consumers[reading.consumer].active_ms = ctx.clock.now_ms
+    new = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count - len(entries))
+    return entries + [[*cast("list[Reply]", entry), 0, 0] for entry in each(new)]
 
 
 def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, after_id: int, count: int) -> list[Reply]:
@@ -102,7 +149,7 @@ def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, after_id:
     ids = [entry_id for entry_id, _ in entries]
     if not ids:
         return []
-    note_read(stream, group, ids)
+    note_read(stream, group, ids, ctx.tables.level)
     if reading.keeps_pending:
         now_ms = ctx.clock.now_ms
         stream.deliver_all(group, ids, Delivery(reading.consumer, now_ms, 1))
@@ -115,8 +162,10 @@ def _again(ctx: Context, stream: Stream, group: Group, name: bytes, after_id: in
     ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(after_id + 1, ID_MAX, count)]
     bodies = stream.entries.values_of(ids)
     there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]
-    now_ms = ctx.clock.now_ms
-    group.pending.change_all([entry_id for entry_id, _ in there], lambda last: Delivery(name, now_ms, last.times + 1))
+    now_ms, level = ctx.clock.now_ms, ctx.tables.level
+    stream.deliver_again(
+        group, [entry_id for entry_id, _ in there], lambda last: Delivery(name, now_ms, one_more(last.times, level))
+    )
     answers = iter(answered(there))
     return [
         [shown(entry_id), NULL_ARRAY] if body is None else next(answers)

@@ -42,6 +42,7 @@ from kvservice.commands.internal.blocked_clients import (
     UNWAIT_NODE,
     WAITS,
 )
+from kvservice.dispatch.clients.due_keys import DueKeys
 from kvservice.dispatch.clients.needed_keys import NeededKeys
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
@@ -118,6 +119,7 @@ class BlockedClients:
         """Whether the front may have waits in flight that are not among ``_clients``."""
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
+        self._due_keys = DueKeys(machine, internal)
         self._armed_ms = NEVER_MS
         """When the timer for the earliest timeout fires."""
         self._table = table = machine.context.tables.of(BlockedClientTable)
@@ -134,6 +136,8 @@ class BlockedClients:
         self._by_session[session] = client
         if spec.blocking is not None and spec.blocking.needs_key:
             self._needed.add(session, spec.blocking.keys(args))
+        if spec.blocking is not None and spec.blocking.is_due is not None and (is_due := spec.blocking.is_due(args)):
+            self._due_keys.add(session, spec.blocking.keys(args), is_due)
         if spec.blocking is not None and spec.blocking.fixed is not None:
             self._try_as_read(client)
         else:
@@ -178,6 +182,7 @@ class BlockedClients:
         if client is not None:
             client.has_left = True
             self._needed.remove(session)
+            self._due_keys.remove(session)
             # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun.
             if client.is_in_log:
                 self._end(client.name, b"TIMEOUT")
@@ -345,6 +350,7 @@ class BlockedClients:
     def _answer_to(self, client: BlockedClient, reply: Reply) -> None:
         del self._by_session[client.session]
         self._needed.remove(client.session)
+        self._due_keys.remove(client.session)
         if not isinstance(reply, ErrorReply):
             self._runner.on_write_answered(None)
         if self._runner.meter.logs_all:
@@ -394,8 +400,9 @@ class BlockedClients:
     # -- dead nodes ---------------------------------------------------------------------------------------------------
 
     def tidy(self) -> None:
-        """End the waits of clients whose node is dead, and of those whose stream has expired."""
+        """End the waits of clients whose node is dead, whose stream has expired, or that have something to claim."""
         self._needed.check()
+        self._due_keys.check(self._timers.wall_clock_ms)
         for incarnation, index in self._dead_nodes.among(self._table.lives):
             self._end_incarnation(incarnation, index)
 

@@ -20,7 +20,7 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.settings import CHANGE
 from kvservice.errors import NewerVersionNeeded, RequestError
-from kvservice.keyspace.encoding_limits import THRESHOLDS
+from kvservice.keyspace.encoding_limits import RANGES, THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
 from kvservice.node.cluster_shape import is_clustered
@@ -186,6 +186,8 @@ def _read_threshold(name: str, value: str) -> str:
         number = parse_size(value.removeprefix("-")) * (-1 if value.startswith("-") else 1)
     except ValueError as error:
         raise _refusal(name, "argument couldn't be parsed into an integer") from error
+    if name in RANGES and number not in RANGES[name]:
+        raise _refusal(name, f"argument must be between {RANGES[name][0]} and {RANGES[name][-1]} inclusive")
     if number < least:
         raise _refusal(name, f"argument must be between {least} and {2**63 - 1} inclusive")
     return str(number)

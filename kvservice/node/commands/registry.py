@@ -41,7 +41,18 @@ from kvservice.commands.scripting import functions, scripts
 from kvservice.commands.sets import combined, sets
 from kvservice.commands.sorted_sets import blocking as waiting_sorted_sets
 from kvservice.commands.sorted_sets import combining, members, popping, sampling, selecting
-from kvservice.commands.streams import entries, groups, information, pending, ranges, reading, reading_groups
+from kvservice.commands.streams import (
+    deleting,
+    entries,
+    groups,
+    information,
+    pending,
+    producers,
+    ranges,
+    reading,
+    reading_groups,
+    releasing,
+)
 from kvservice.commands.strings import bitfield, bits, conditions, counters, increx, lcs, strings
 from kvservice.node.commands import (
     acl,
@@ -68,8 +79,8 @@ from kvservice.protocol.table import CommandTable
 DATA_MODULES: Final = (
     strings, counters, lcs, bits, bitfield, hashes, field_expiry, sets, combined, push_pop, positions, members,
     selecting, popping, combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information,
-    geo_places, searching, hyperloglog, waiting_lists, waiting_sorted_sets, keys, expire, scan, sort, dump, objects,
-    scripts, functions, pubsub, conditions, increx,
+    deleting, releasing, producers, geo_places, searching, hyperloglog, waiting_lists, waiting_sorted_sets, keys,
+    expire, scan, sort, dump, objects, scripts, functions, pubsub, conditions, increx,
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,

@@ -1,7 +1,8 @@
 """What servers say of streams and their groups, without what differs though they hold the same.
 
 Times differ by those that pass while two servers are asked. 7.0 does not tell when a consumer got something last, and
-the tree in which Redis keeps entries is its own matter.
+the tree in which Redis keeps entries is its own matter. 7.0 also has wrong counters for a group that a trim has
+passed; streams/test_progress.py compares those with it for older entries, and with later versions for newer ones.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any
 import hiredis
 
 TIME_TOLERANCE_MS = 5_000
-UNTOLD = (b"inactive", b"active-time", b"radix-tree-keys", b"radix-tree-nodes")
+UNTOLD = (b"inactive", b"active-time", b"radix-tree-keys", b"radix-tree-nodes", b"lag", b"entries-read")
 TIMES = (b"idle", b"seen-time")
 
 

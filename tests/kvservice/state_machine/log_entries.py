@@ -13,6 +13,7 @@ from random import Random
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.transactions import composed
 from kvservice.commands.internal.txn import VERSION
+from kvservice.commands.streams.ids import shown
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
@@ -175,8 +176,12 @@ class Entries:
             "bzpopmax": lambda: [b"BZPOPMAX", pick(SORTED_SETS), timeout()],
             "bzmpop": lambda: [b"BZMPOP", timeout(), b"1", pick(SORTED_SETS), b"MIN"],
             "xread": lambda: [*words("XREAD BLOCK 900 STREAMS x"), b"%d-9" % self.machine.clock.stamp_ms],
-            "xreadgroup": lambda: words("XREADGROUP GROUP g c BLOCK 0 STREAMS x >"),
+            "xreadgroup": lambda: words(f"XREADGROUP GROUP g c BLOCK 0 {pick(['', 'CLAIM 300'])} STREAMS x >"),
         }
+
+    def _last_entry(self):
+        stream = self.machine.databases[0].peek(STREAM, self.machine.clock.stamp_ms)
+        return shown(getattr(stream, "last_id", 0))
 
     def _waiting(self, name, make):
         return lambda: [f"REDAN.WAIT.{name.upper()}".encode(), self._new_name(self._waits), b"0", *make()]
@@ -245,6 +250,9 @@ class Entries:
             "redan.unwait": lambda: [b"REDAN.UNWAIT", pick([b"TIMEOUT", b"ERROR"]), recent(waits)],
             "redan.unwait.doubt": lambda: [b"REDAN.UNWAIT.DOUBT", recent(waits), b"n1/1/%d" % (self._count + 1)],
             "redan.unwait.expired": lambda: [b"REDAN.UNWAIT.EXPIRED", STREAM],
+            "xidmprecord": lambda: [b"XIDMPRECORD", STREAM, b"p", self._unique(), self._last_entry()],
+            "xnack": lambda: [*words("XNACK x g FAIL FORCE IDS 1"), self._last_entry()],
+            "redan.unwait.due": lambda: [b"REDAN.UNWAIT.DUE", STREAM],
             "redan.unwait.node": lambda: [b"REDAN.UNWAIT.NODE", LIVES[1], b"%d" % max(0, self.machine.index - 30)],
             "redan.together": lambda: [b"REDAN.TOGETHER"],
             "redan.give.back": lambda: [b"REDAN.GIVE.BACK", encode_replies([[b"l1", b"back"]]), *words("BLPOP l1 0")],

@@ -123,7 +123,8 @@ def test_names_are_those_of_a_real_server(oracle: Oracle) -> None:
     answered = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])[::2]]
     ours = {name.decode() for name in Caller().map("CONFIG GET *") if isinstance(name, bytes)}
     assert set(answered) - ours == set()
-    assert ours - set(answered) <= {"close-on-oom", "set-max-listpack-entries", "set-max-listpack-value"}
+    newer = {"set-max-listpack-entries", "set-max-listpack-value", "stream-idmp-duration", "stream-idmp-maxsize"}
+    assert ours - set(answered) <= {"close-on-oom", *newer}
 
 
 def test_patterns_choose_settings_and_several_add_up() -> None:
