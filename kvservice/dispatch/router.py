@@ -34,6 +34,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, CommandBatch, ForwardedBatch, lost
 from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
 from kvservice.dispatch.forwarding.sent_batches import needs_check_by_leader
@@ -525,14 +526,20 @@ class Router:
         self._answer([call for call in calls if now_s >= call.session.due_s], DeadlinePassed())
         return [call for call in calls if now_s < call.session.due_s]
 
-    def refuse_waiting(self, error: RedanError) -> None:
+    def refuse_waiting(self, error: RedanError, error_of_exec: RedanError) -> None:
         """Answer writes and scripts that wait for their turn with an error."""
         self._unfold()
         batch, self._open = self._open, None
         if batch is not None:
             self._on_ended(batch)
             _refuse_forwarded(batch)
-        self._answer((batch.calls if batch is not None else []) + self.scripts.take_waiting(), error)
+        for call in (batch.calls if batch is not None else []) + self.scripts.take_waiting():
+            errors = [
+                error_of_exec if spec.inside is not None and spec.group == "transactions" else error
+                for spec in call.specs
+                if spec is not ANSWERED
+            ]
+            self._runner.answer(call, call.with_refusals([*map(ErrorReply, errors)]))
 
     def _end(self, calls: list[Call]) -> None:
         """Refuse the calls of this node's clients because it stops, and return forwarded calls to their nodes."""

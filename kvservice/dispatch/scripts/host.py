@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.clients.multi import discarded
 from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, Growth
 from kvservice.dispatch.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.replica import Replica
@@ -146,7 +147,7 @@ class ScriptHost:
         replica = self._replica
         if is_busy and replica.status.refusal is None:
             replica.status.refusal = Busy()
-            replica.router.refuse_waiting(Busy())
+            replica.router.refuse_waiting(Busy(), discarded(Busy()))
         elif not is_busy and isinstance(replica.status.refusal, Busy):
             replica.status.refusal = None
 

@@ -280,6 +280,25 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     assert bench.run(third, "GET n") == [None]
 
 
+@pytest.mark.parametrize("inside", ["INCR x", "EVAL up 1 x"])
+@pytest.mark.parametrize("is_pipelined", [True, False])
+def test_a_transaction_that_waits_for_a_long_script_is_discarded_as_busy(inside: str, is_pipelined: bool) -> None:
+    bench = ScriptBench(busy_reply_threshold=1500)
+    peer = bench.peer()
+    bench.send(bench.peer(), "EVAL up 1 n")
+    bench.turn()
+    lines = ["MULTI", inside, "EXEC"]
+    for some in [lines] if is_pipelined else [[line] for line in lines]:
+        bench.send(peer, *some)
+    bench.lua.wait(2)
+    assert texts(peer.taken()) == [
+        "OK",
+        "QUEUED",
+        "EXECABORT Transaction discarded because of: BUSY Redis is busy running a script. You can only call SCRIPT "
+        "KILL or SHUTDOWN NOSAVE.",
+    ]
+
+
 def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
     bench = ScriptBench(script_time_max=3_600_000)
     peer = bench.peer()
