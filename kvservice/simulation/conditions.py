@@ -32,6 +32,8 @@ class Conditions(NamedTuple):
     """
     swappers: int = 0
     """The number of clients that take a lock by compare-and-set."""
+    cachers: int = 0
+    """The number of clients that cache what they read through scripts."""
     evicts: bool = False
     """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)

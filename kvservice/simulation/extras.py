@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from kvservice.simulation.cachers import caching_clients
 from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
@@ -32,6 +33,9 @@ RANGERS: Final = 3
 SWAPPERS_AT: Final = frozenset({64, 76, 88, 96})
 """Of ``seed % 100``; none of these runs has maxmemory."""
 SWAPPERS: Final = 3
+CACHERS_AT: Final = frozenset({72, 92})
+"""Likewise."""
+CACHERS: Final = 3
 MIXERS_AT: Final = frozenset({1, 3, 5, 7, 9})
 MIXERS: Final = 3
 EVICTION_AT: Final = frozenset({3, 9})
@@ -57,6 +61,7 @@ def extra_clients(
     has_lockers = conditions == ANY and seed % SEEDS == LOCKERS_AT
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
     has_swappers = conditions == ANY and seed % 100 in SWAPPERS_AT
+    has_cachers = conditions == ANY and seed % 100 in CACHERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
     has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
     return [
@@ -67,6 +72,7 @@ def extra_clients(
         *locking_clients(LOCKERS if has_lockers else conditions.lockers, *of_run),
         *range_clients(RANGERS if has_rangers else conditions.rangers, *of_run),
         *swapping_clients(SWAPPERS if has_swappers else conditions.swappers, *of_run),
+        *caching_clients(CACHERS if has_cachers else conditions.cachers, *of_run),
         *mixing_clients(MIXERS if has_mixers else conditions.mixers, evicts(conditions, seed), *of_run),
         *working_clients(WORKERS if has_workers else conditions.workers, *of_run),
     ]

@@ -1,0 +1,27 @@
+"""A client that caches what its scripts read learns of every change, through failovers, restarts and snapshots."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.dispatch.forwarding.script_reads import ForwardedReads
+from kvservice.simulation.cachers import Cacher
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.report import simulate
+from kvservice.simulation.world import World
+
+CACHING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, cachers=4)
+
+
+@pytest.mark.parametrize("first_level", [None, 2])
+def test_no_cache_stays_stale(first_level):
+    world = World(1, CACHING._replace(first_level=first_level))
+    world.run(20.0)
+    assert sum(client.invalidations for client in world.clients if isinstance(client, Cacher)) > 20
+
+
+def test_a_follower_that_ignores_what_scripts_have_read_is_found(monkeypatch):
+    monkeypatch.setattr(ForwardedReads, "received", lambda _self, _report: None)
+    failure = simulate(1, 15.0, CACHING).failure
+    assert failure is not None
+    assert failure.reason.startswith("invalidation")
