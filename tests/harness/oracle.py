@@ -85,7 +85,7 @@ class Connection:
 class Oracle:
     """A server of our own on a Unix socket, without persistence. Use it as a context manager."""
 
-    def __init__(self, *options: str, server: Server = REDIS_7_0) -> None:
+    def __init__(self, *options: str, server: Server = REDIS_7_0, environment: dict[str, str] | None = None) -> None:
         if not server.path.exists():
             pytest.skip(f"{server.name} is not installed; run `make install servers`")
         self.server = server
@@ -93,7 +93,10 @@ class Oracle:
         path = Path(self.folder.name) / "redis.sock"
         command = [server.path, "--port", "0", "--unixsocket", str(path), "--save", "", "--appendonly", "no"]
         self.process = subprocess.Popen(
-            [*command, "--dir", self.folder.name, *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            [*command, "--dir", self.folder.name, *options],
+            env=environment,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
         )
         try:
             self.connection = Connection(self._connected(path))

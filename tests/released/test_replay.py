@@ -11,14 +11,18 @@ from random import Random
 import pytest
 
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
+from tests.kvservice.commands.newer_calls import NEWER
+from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
 from tests.kvservice.state_machine.log_entries import Entries
 from tests.released.programs import released_program
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
-# This runs in the released program, so it has the module names of that release.
+CALLS = 300
+"""Of each command with new options."""
+# These run in the released program, so they have the module names of that release.
 REPLAY = """
 import pickle, random, sys
 from kvservice.keyspace.machine import Machine
@@ -29,6 +33,19 @@ for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.replay(payload)
     machine.end_entry()
     print(machine.digests.value, machine.tables.digest, machine.once.digest)
+"""
+CALL = """
+import pickle, random, sys
+from kvservice.keyspace.machine import Machine
+from kvservice.node_commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands, encode_resp3
+machine = Machine(TABLE, 16, random.Random)
+start_ms, log = pickle.load(sys.stdin.buffer)
+for index, call in enumerate(log, 1):
+    machine.begin_entry(index, 1, start_ms + 10 * index, encode_commands([call]))
+    replies = machine.execute(0, [TABLE.row_for(call)], [call])
+    machine.end_entry()
+    print(repr(encode_resp3(replies)), machine.digests.value)
 """
 
 
@@ -43,20 +60,53 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
         machine.replay(log[-1][2])
         machine.end_entry()
         digests.append(f"{machine.digests.value} {machine.tables.digest} {machine.once.digest}")
-        commands = [
-            command
-            for command in entries.entry()
-            if TABLE.spec_for(command).level <= level and not command[0].startswith(b"REDAN.NEEDS.NEWER")
-        ]
+        commands = [command for command in entries.entry() if is_known_at(level, command)]
+    for entry, ours, theirs in zip(log, digests, printed_by(commit, REPLAY, log), strict=True):
+        assert ours == theirs, entry
+
+
+@pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
+def test_the_new_options_of_older_commands_give_the_replies_and_digests_of_the_release(commit, level):
+    """A node of the release logs any option, and the reply to a call with a request id is part of the state."""
+    chance, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
+    for name in NEWER:
+        for call in chance.sample(whole_pool_of(name)[-POOL_SIZE:], CALLS) if name in ARGUMENTS else ():
+            log += [chance.choice(stores_for(name)), call]
+    log = [call for call in log if call is log[0] or (is_whole(call) and is_known_at(level, call))]
+    called, replayed = Machine(TABLE, 16, Random), Machine(TABLE, 16, Random)
+    for index, (call, theirs) in enumerate(zip(log, printed_by(commit, CALL, (START_MS, log)), strict=True), 1):
+        spec, payload = TABLE.spec_for(call), encode_commands([call])
+        for machine in (called, replayed):
+            machine.begin_entry(index, 1, START_MS + 10 * index, payload)
+        replies = called.execute(0, [spec], [call])
+        if spec.is_write:
+            replayed.replay(payload)
+        for machine in (called, replayed):
+            machine.end_entry()
+            assert f"{encode_resp3(replies)!r} {machine.digests.value}" == theirs, call
+
+
+def is_whole(call):
+    spec = TABLE.find(call[0])
+    return spec is not None and spec.is_data and spec.arity_min <= len(call) <= spec.arity_max
+
+
+def is_known_at(level, command):
+    """Tell whether a level has the command, and those that it wraps. Newer options stay."""
+    specs = [TABLE.spec_for(command), *filter(None, map(TABLE.find, command))]
+    return all(spec.level <= level for spec in specs) and not command[0].startswith(b"REDAN.NEEDS.NEWER")
+
+
+def printed_by(commit, source, given):
+    """Run Python code in a release, with a value pickled on its input; return its lines."""
     program = released_program(commit)
     environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}
-    replayed = subprocess.run(
-        [sys.executable, "-c", REPLAY],
-        input=pickle.dumps(log),
+    ended = subprocess.run(
+        [sys.executable, "-c", source],
+        input=pickle.dumps(given),
         cwd=program.code,
         env=environment,
         capture_output=True,
-        check=True,
     )
-    for entry, ours, theirs in zip(log, digests, replayed.stdout.decode().splitlines(), strict=True):
-        assert ours == theirs, entry
+    assert ended.returncode == 0, ended.stderr.decode()
+    return ended.stdout.decode().splitlines()

@@ -36,7 +36,9 @@ def connection(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
         yield Connection(peer)
 
 
-@pytest.mark.parametrize("path", sorted((*SCRIPTS.glob("*.txt"), *SESSIONS.glob("*.txt"))), ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", sorted((*SCRIPTS.rglob("*.txt"), *SESSIONS.rglob("*.txt"))), ids=lambda path: path.stem
+)
 def test_a_node_follows_the_script(connection: Connection, path: Path) -> None:
     steps = possible(steps_of(path.read_text()), TABLE)
     for step, reply in zip(steps, replies_to(steps, connection), strict=True):

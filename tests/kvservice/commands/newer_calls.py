@@ -35,3 +35,9 @@ def gathered(*tables: str) -> dict[str, Maker]:
 
 NEWER = gathered("REDIS", "VALKEY")
 NEWER_STORES: dict[str, Maker] = {f"newer {name}": family.STORE for name, family in FAMILIES.items()}
+KIND_OF_NEWER = {
+    command: f"newer {name}"
+    for name, family in FAMILIES.items()
+    for command in (*family.REDIS, *getattr(family, "VALKEY", ()))
+}
+"""Which of those stores goes with a command."""

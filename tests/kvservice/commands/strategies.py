@@ -42,7 +42,7 @@ from tests.kvservice.commands.makers import (
     some,
     word,
 )
-from tests.kvservice.commands.newer_calls import NEWER, NEWER_STORES
+from tests.kvservice.commands.newer_calls import KIND_OF_NEWER, NEWER, NEWER_STORES
 from tests.kvservice.commands.sorted_set_calls import SORTED_SET_STORE, SORTED_SETS
 from tests.kvservice.commands.stream_calls import STREAM_STORE, STREAMS
 
@@ -275,6 +275,11 @@ def stores(kind: str = "strings") -> tuple[Call, ...]:
     """Return many calls that store something."""
     chance = Random("stores")
     return tuple(sorted((EVERY_STORE[kind](chance) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
+
+
+def stores_for(name: str) -> tuple[Call, ...]:
+    """Return calls that store what the newer forms of a command work on; strings if it has none."""
+    return stores(KIND_OF_NEWER.get(name, "strings"))
 
 
 def conversations(

@@ -9,17 +9,18 @@ import pytest
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.list_calls import LISTS
-from tests.kvservice.commands.strategies import pool_of, stores
+from tests.kvservice.commands.newer_calls import FAMILIES
+from tests.kvservice.commands.strategies import stores, whole_pool_of
 from tests.kvservice.commands.stream_calls import STREAMS
 
-CALLS = {"lists": LISTS, "streams": STREAMS}
+CALLS = {"lists": LISTS, "streams": STREAMS} | {f"newer {name}": family.REDIS for name, family in FAMILIES.items()}
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("kind", ["lists", "streams"])
+@pytest.mark.parametrize("kind", CALLS)
 def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, seed: int) -> None:
     chance = Random(seed)
-    calls = [call for name in sorted(CALLS[kind]) for call in pool_of(name)]
+    calls = [call for name in sorted(CALLS[kind]) for call in whole_pool_of(name)]
     for step in range(2000):
         ours.run(*chance.choice(calls if step % 4 else stores(kind)))
         if step % 50 == 0:

@@ -13,7 +13,9 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import QUEUED, Reply
 from kvservice.protocol.table import CommandSpec
-from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.commands.strategies import EVERY_COMMAND, stores_for, whole_pool_of
 from tests.kvservice.fake_node import START_MS, Bench, Peer
 
 CALLS = 30
@@ -46,6 +48,13 @@ def calls_of(spec: CommandSpec) -> list[list[bytes]]:
     return [filled] if spec.arity_max == spec.arity_min else [filled, [*filled, b"1"]]
 
 
+def new_bench() -> Bench:
+    bench = Bench()
+    bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    bench.replica.runner.wall_clock_ms = lambda: START_MS
+    return bench
+
+
 def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
     """Send commands one by one, let everything happen, and return the last reply."""
     for command in commands:
@@ -66,13 +75,11 @@ def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
     name = spec.name.partition("|")[0]
     if name in ABOUT_THE_TRANSACTION:
         return
-    outside, inside = Bench(), Bench()
-    for bench in (outside, inside):
-        bench.replica.runner.wall_clock_ms = lambda: START_MS
+    outside, inside = new_bench(), new_bench()
     there, here = outside.peer(), inside.peer()
     # In RESP2 a subscriber may not ask for anything else.
     there.protocol = here.protocol = 3 if spec.group == "pubsub" else 2
-    for store in Random(1).sample(stores(), STORES):
+    for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
     for call in calls_of(spec):
@@ -96,4 +103,4 @@ def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
             assert encode_resp2(reply) == encode_resp2([expected]), call
     if spec.group != "pubsub" and spec.name != "acl|setuser":
         # The cluster knows who subscribes, and its users.
-        assert inside.machine.tables.digest == 0
+        assert inside.machine.tables.digest == new_bench().machine.tables.digest

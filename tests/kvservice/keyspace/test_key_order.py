@@ -16,10 +16,10 @@ from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.table import Args
-from tests.kvservice.commands.strategies import ARGUMENTS, WIPERS, pool_of, stores
+from tests.kvservice.commands.strategies import EVERY_COMMAND, WIPERS, stores, whole_pool_of
 from tests.kvservice.fake_node import START_MS, Bench
 
-NAMES = sorted(set(ARGUMENTS) - WIPERS)
+NAMES = sorted(set(EVERY_COMMAND) - WIPERS)
 TURNS = 120
 
 
@@ -43,7 +43,7 @@ def some_commands(chance: Random) -> list[Args]:
         return [[DELETE_RANGE, first, end, b"%d" % chance.randrange(4)]]
     name = chance.choice([*WIPERS, "move", "copy"]) if chance.random() < 0.1 else chance.choice(NAMES)
     known: list[Args] = []
-    for command in [*chance.sample(stores(), 5), *chance.sample(pool_of(name), 20)]:
+    for command in [*chance.sample(stores(), 5), *chance.sample(whole_pool_of(name), 20)]:
         try:
             spec = TABLE.spec_for(command)
         except RequestError:

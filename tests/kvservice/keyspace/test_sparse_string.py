@@ -13,7 +13,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.state_machine import digest
 from tests.kvservice.commands.hearing import Hearing
-from tests.kvservice.commands.strategies import ARGUMENTS, pool_of
+from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 LENGTH = 2 * digest.SAMPLE_BYTES
@@ -48,8 +48,8 @@ def test_commands_answer_and_change_the_same(is_watched):
     chance, met = Random(2), 0
     for node in (plain, short) * is_watched:
         node.apply([b"REDAN.WATCHED"])
-    for name in sorted(set(ARGUMENTS) - {"object", "time"}):
-        for call in chance.sample(pool_of(name), 6):
+    for name in sorted(set(EVERY_COMMAND) - {"object", "time"}):
+        for call in chance.sample(whole_pool_of(name), 6):
             try:
                 keys = TABLE.spec_for(call).keys_of(call)
             except RequestError:

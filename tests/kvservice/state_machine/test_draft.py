@@ -23,14 +23,14 @@ from kvservice.state_machine.journal import Journal, UnsavedKey
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
-from tests.kvservice.commands.strategies import ARGUMENTS, pool_of
+from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
 
 SEEDS = range(3)
 ROUNDS = 120
 LISTENERS = ("saver", "watches", "blocked_clients", "notifications")
-READS = sorted(name for name in ARGUMENTS if name not in LOGGED and "readonly" in TABLE.find(name.encode()).flags)
+READS = sorted(name for name in EVERY_COMMAND if name not in LOGGED and "readonly" in TABLE.named(name.encode()).flags)
 
 
 def new_machine():
@@ -121,7 +121,7 @@ def run_seed(seed):
         assert leader.apply(stamp_ms, ordinary)[1] == follower.apply(stamp_ms, ordinary)[1]
         commands = entries.entry()[: chance.choice([1, 1, 2, 9])]
         commands = [args for args in commands if not args[0].startswith(b"REDAN.") or args[0] in BESIDE_SCRIPTS]
-        commands.append(chance.choice(pool_of(chance.choice(READS))))
+        commands.append(chance.choice(whole_pool_of(chance.choice(READS))))
         stamp_ms += chance.randrange(200)
         before = exact_state(machine)
         draft.begin(stamp_ms, follows_watches=chance.random() < 0.3)

@@ -19,7 +19,7 @@ from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
 from kvservice.state_machine import journal
 from kvservice.state_machine.draft import Draft
-from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
+from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
 from tests.kvservice.commands.test_fast_cases import some_command
 from tests.kvservice.state_machine.log_entries import words
 from tests.kvservice.state_machine.test_draft import apply_entry, check_accounting, check_expiry_index, new_machine
@@ -93,7 +93,7 @@ class Node:
 def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, and seed 3 keyspace events."""
     chance, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
-    names = chance.sample(sorted(ARGUMENTS), 40)
+    names = chance.sample(EVERY_COMMAND, 40)
     if seed == 1:
         monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 1)
         monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 2)
@@ -106,7 +106,7 @@ def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
     def some_call():
         if (kind := chance.random()) < 0.7:
             return some_command(chance, 5)
-        return chance.choice(RARE if kind < 0.8 else stores() if kind < 0.85 else pool_of(chance.choice(names)))
+        return chance.choice(RARE if kind < 0.8 else stores() if kind < 0.85 else whole_pool_of(chance.choice(names)))
 
     for stamp_ms in range(START_MS, START_MS + 4000, 20):
         scripts = [(chance.random() < 0.1, [some_call() for _ in range(4)]) for _ in range(chance.randint(1, 4))]

@@ -14,15 +14,16 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply
 from kvservice.protocol.table import CommandSpec
 from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
-from tests.kvservice.commands.strategies import stores
+from tests.kvservice.commands.strategies import stores_for
 from tests.kvservice.dispatch.test_every_command_inside import (
     LEAVES,
     STORES,
     TELLS_WHAT_PASSES,
     answer,
     calls_of,
+    new_bench,
 )
-from tests.kvservice.fake_node import START_MS, Bench
+from tests.kvservice.fake_node import Bench
 
 FROM_SCRIPT = b"return redis.pcall(unpack(ARGV))"
 
@@ -51,11 +52,9 @@ def contents(bench: Bench) -> list[object]:
 
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
 def test_a_command_answers_in_a_script_as_outside(spec: CommandSpec) -> None:
-    outside, inside = Bench(), Bench()
-    for bench in (outside, inside):
-        bench.replica.runner.wall_clock_ms = lambda: START_MS
+    outside, inside = new_bench(), new_bench()
     there, here = outside.peer(), inside.peer()
-    for store in Random(1).sample(stores(), STORES):
+    for store in Random(1).sample(stores_for(spec.name), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
     for call in calls_of(spec):
