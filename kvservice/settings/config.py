@@ -155,9 +155,11 @@ class Config(BaseModel):
     resp_tls_addr: OptionalListening = _node(None, "TLS listen address for Redis clients, in addition to resp_addr.")
     grpc_tls_addr: OptionalListening = _node(None, "TLS listen address for gRPC clients, in addition to grpc_addr.")
     admin_tls_addr: OptionalListening = _node(None, "TLS listen address of the admin port, in addition to admin_addr.")
-    tls_cert: OptionalFile = _node(None, "Certificate (PEM) that this node presents to clients; needs tls_key.")
-    tls_key: OptionalFile = _node(None, "Private key (PEM) for tls_cert.")
-    tls_ca: OptionalFile = _node(None, "CA certificates (PEM) used to verify client certificates.")
+    tls_cert: OptionalFile = _node(
+        None, "Certificate (PEM) that this node presents to clients; needs tls_key.", mutable=True
+    )
+    tls_key: OptionalFile = _node(None, "Private key (PEM) for tls_cert.", mutable=True)
+    tls_ca: OptionalFile = _node(None, "CA certificates (PEM) used to verify client certificates.", mutable=True)
     tls_auth_clients: TlsAuthClients = _node(
         "yes", "Whether clients must present a certificate: yes = always, which needs tls_ca; optional = a "
         "certificate is verified if presented, and gRPC requests none; no = never.",
@@ -374,8 +376,8 @@ class Config(BaseModel):
         "no", "Who may run DEBUG: no = nobody, local = connections from this machine, yes = everybody."
     )
     busy_reply_threshold: Whole = _clients(
-        5000, "How long a script may run before other clients get a BUSY error.", unit="milliseconds", mutable=True,
-        aliases=("lua-time-limit",), ge=1, le=2**31 - 1,
+        5000, "How long a script may run before other clients get a BUSY error; 0 means never.", unit="milliseconds",
+        mutable=True, aliases=("lua-time-limit",), ge=0, le=2**31 - 1,
     )  # fmt: skip
     script_time_max: Whole = _clients(
         60_000, "How long a script may run before it is aborted and all its writes are discarded.", unit="milliseconds",

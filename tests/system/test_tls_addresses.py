@@ -2,14 +2,18 @@
 
 import shutil
 import time
+from contextlib import suppress
 
 import grpc
 import pytest
 import redis
 
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from tests.harness.backups import until
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.process import NodeProcess
+from tests.harness.tls_nodes import tls_options
 from tests.system.test_vitals import alarms_of, metrics_of
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason="needs openssl")
@@ -80,3 +84,27 @@ def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(clust
     alarms_of(node, "client_certificate", 0)
     for name in ("redan_tls_certificate_end_seconds", "redan_peer_tls_certificate_end_seconds"):
         assert (metrics_of(node)[name] - time.time()) // 86_400 == 89
+
+
+def test_config_set_makes_a_node_use_and_watch_other_certificate_files(tmp_path):
+    first, second = (certificate(tmp_path, name, authority(tmp_path, f"{name}-ca")) for name in ("first", "second"))
+
+    def is_served_with(pems):
+        host, port = node.addresses["resp_tls"]
+        files = {"ssl_ca_certs": pems.authority, "ssl_certfile": pems.certificate, "ssl_keyfile": pems.key}
+        with suppress(redis.ConnectionError), redis.Redis(host, port, ssl=True, retry=None, **files) as secure:
+            return secure.ping()
+        return False
+
+    with NodeProcess(tmp_path, *tls_options(first)) as node, node.client() as client:
+        for unusable in second.certificate, tmp_path / "missing", tmp_path:
+            with pytest.raises(redis.ResponseError, match=r"'tls-cert-file'\) - Unable to update TLS configuration"):
+                client.config_set("tls-cert-file", str(unusable))
+        assert (is_served_with(first), is_served_with(second)) == (True, False)
+        others = "tls-key-file", str(second.key), "tls-ca-cert-file", str(second.authority)
+        assert client.config_set("tls-cert-file", str(second.certificate), *others)
+        assert client.config_get("tls-cert-file") == {"tls-cert-file": str(second.certificate)}
+        assert (is_served_with(first), is_served_with(second)) == (False, True)
+        for old, new in zip(first[:3], second[:3], strict=True):
+            shutil.copy(old, new)
+        until(lambda: is_served_with(first), "the replaced files")

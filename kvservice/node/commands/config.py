@@ -31,6 +31,8 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Plane
+from kvservice.security.client_tls import ClientTls
+from kvservice.settings.config import Config
 from kvservice.settings.redis_names import (
     NO_NAMES,
     REDIS_SETTINGS,
@@ -40,8 +42,10 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
+from replication.feature_level import CORRECTED_LEVEL
 
 PERCENTILES: Final = "latency-tracking-info-percentiles"
+TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
 
 OF_THE_CLUSTER: Final = (
     "the leader decides this for all members, and any of them may lead: change the setting of every node and restart "
@@ -145,6 +149,8 @@ class _Wanted:
                     raise _refusal(name, "duplicate parameter")
                 if name in DECIDED_BY_LEADER:
                     self.of_cluster[name] = REDIS_SETTINGS[name].write(tried)
+        _check_level(self.of_cluster, node.machine.level)
+        self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
 
     def _read(self, name: str, value: str) -> None:
@@ -165,6 +171,8 @@ class _Wanted:
             changed = change_redis_settings(node.config, self._of_node)
         except ConfigSetError as refused:  # another CONFIG SET came between
             return ErrorReply(RequestError(str(refused)))
+        if self._tls is not None and node.client_tls is not None:
+            node.client_tls.take_files_of(self._tls)
         if self._percentiles is not None:
             node.stats.percentiles = self._percentiles
         if changed:
@@ -175,6 +183,25 @@ class _Wanted:
 POLL_SECONDS: Final = 0.002
 POLLS_MAX: Final = 500
 """A node that has not applied the change after this many polls replies without waiting longer."""
+
+
+def _check_level(of_cluster: dict[str, str], level: int) -> None:
+    """Raise NewerVersionNeeded for a cluster-wide value that an earlier version would fail to apply."""
+    if of_cluster.get("busy-reply-threshold") == "0" and level < CORRECTED_LEVEL:
+        raise NewerVersionNeeded
+
+
+def _load_tls(node: ThisNode, config: Config, names: list[str]) -> ClientTls | None:
+    """Load the certificates if a node that uses some is given their settings. Raise RequestError."""
+    if not names or node.client_tls is None or config.tls_cert is None:
+        return None
+    try:
+        # Reading a pipe or a device could block the event loop for ever.
+        if not all(path.is_file() for path in (config.tls_cert, config.tls_key, config.tls_ca) if path is not None):
+            raise OSError("no such file")
+        return ClientTls(config)
+    except (OSError, ValueError) as error:
+        raise _refusal(names[0], f"Unable to update TLS configuration: {error}") from error
 
 
 def _read_threshold(name: str, value: str) -> str:

@@ -299,6 +299,17 @@ def test_a_transaction_that_waits_for_a_long_script_is_discarded_as_busy(inside:
     ]
 
 
+def test_with_a_threshold_of_zero_no_script_makes_the_server_busy() -> None:
+    bench = ScriptBench(busy_reply_threshold=0)
+    peer, another = bench.peer(), bench.peer()
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.send(another, "INCR n")
+    bench.lua.wait(50)
+    run_one_entry(bench)
+    assert (peer.taken(), another.taken()) == ([1], [2])
+
+
 def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
     bench = ScriptBench(script_time_max=3_600_000)
     peer = bench.peer()

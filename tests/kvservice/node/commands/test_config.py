@@ -91,6 +91,14 @@ def test_what_clients_set_at_their_start_is_refused_with_the_reason() -> None:
     assert WHY["min-replicas-to-write"] in Caller().text("CONFIG SET min-replicas-to-write 1")
 
 
+def test_a_busy_threshold_of_zero_is_refused_while_a_member_could_not_apply_it() -> None:
+    caller = Caller()
+    assert caller.text("CONFIG SET lua-time-limit 0") == "OK"
+    assert caller.map("CONFIG GET lua-time-limit") == {b"lua-time-limit": b"0"}
+    caller.node.machine.level = 2
+    assert "newer version" in caller.text("CONFIG SET lua-time-limit 0")
+
+
 def test_classes_of_events_are_refused_while_a_member_could_not_read_them() -> None:
     caller = Caller()
     assert caller.text("CONFIG SET notify-keyspace-events KEA") == "OK"
