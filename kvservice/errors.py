@@ -163,6 +163,11 @@ class TransactionAborted(RequestError):
     reason = "TRANSACTION_ABORTED"
     default_text = "Transaction discarded because of previous errors."
 
+    @classmethod
+    def because_of(cls, error: RedanError) -> TransactionAborted:
+        """Return Redis's error for an EXEC that is itself refused."""
+        return cls(f"Transaction discarded because of: {error.line.removeprefix('ERR ')}")
+
 
 class LeaseNotFound(RequestError):
     """The lease has ended, or never existed."""

@@ -13,14 +13,13 @@ from msgspec.structs import replace
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.clients.multi import discarded
 from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, Growth
 from kvservice.dispatch.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.commands import NOT_ALLOWED
 from kvservice.dispatch.scripts.parts import CallInParts
 from kvservice.dispatch.scripts.scheduler import NotBusy
-from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
+from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError, TransactionAborted
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.observability.logs import Event, Log
@@ -147,7 +146,7 @@ class ScriptHost:
         replica = self._replica
         if is_busy and replica.status.refusal is None:
             replica.status.refusal = Busy()
-            replica.router.refuse_waiting(Busy(), discarded(Busy()))
+            replica.router.refuse_waiting(Busy(), TransactionAborted.because_of(Busy()))
         elif not is_busy and isinstance(replica.status.refusal, Busy):
             replica.status.refusal = None
 
