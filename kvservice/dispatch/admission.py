@@ -95,7 +95,7 @@ def refusal(
             f"Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
             "this context"
         )
-    if session.is_monitor and spec.needs_leader:
+    if session.is_monitor and ((public := spec.counts_as or spec).is_write or "readonly" in public.flags):
         # Redis treats a monitor as a replica, hence the text.
         return RequestError("Replica can't interact with the keyspace")
     if level < NEWEST_LEVEL and spec.level_for(args) > level:

@@ -51,11 +51,14 @@ class Admitter:
         else:
             try:
                 # A subcommand is counted, and checked, by its own spec.
-                spec = leaf(spec, args) if spec.subcommands else spec
+                if spec.subcommands and len(args) > 1:
+                    container, spec = spec, spec.subcommands.get(args[1].upper())
+                    spec = leaf(container, args)
                 error = self.refusal_of(session, spec, args)
             except RequestError as refused:
                 error = refused
             except Exception as defect:
+                assert spec is not None
                 error = self._defect(spec, defect)
         # Refused commands go there too: inside MULTI, an error makes the later EXEC fail.
         if session.transaction is not None or session.watch or (spec is not None and spec.group == "transactions"):
@@ -63,6 +66,7 @@ class Admitter:
         if error is None:
             assert spec is not None
             if session.is_in_subscriber_mode and spec.name == "ping" and len(args) <= 2:
+                replica.stats.ran(spec, 1, 0, 0)
                 return ANSWERED, answered(ping_of_subscriber(args))
             return spec, args
         replica.stats.rejected(spec, error)

@@ -30,6 +30,8 @@ from kvservice.dispatch.replica import Replica
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
+from kvservice.protocol.tracking_mode import TrackingMode
+from kvservice.protocol.transaction import Transaction
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 
@@ -49,7 +51,7 @@ class Connections:
         machine, status, timers = replica.machine, replica.status, replica.timers
         self.watches = ClientWatches(machine, status, replica.ids, timers, replica.client, this_node)
         self.pubsub = PubSub(machine, status, replica.ids, timers, replica.client)
-        self.monitors = Monitors(replica.table, timers.soon)
+        self.monitors = Monitors(replica.table, replica.config.databases, timers.soon)
         self.tracking = Tracking(replica.runner, this_node.sessions, timers.soon)
         self._admitter = Admitter(replica, self.watches, self.monitors)
         self.transactions = self._admitter.transactions
@@ -70,6 +72,7 @@ class Connections:
         replica.attach(self)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
+        self.tracking.set_limit(self.config.tracking_table_max_keys)
         self._key_bytes_max = self.config.key_bytes_max
         self._short_bytes = min(self._key_bytes_max, CARRIED_BYTES_MAX)
         """A request of at most this size cannot contain a key or a command that is too long."""
@@ -232,6 +235,9 @@ class Connections:
             # Any of the commands may be a write, which could overtake the session's pending calls.
             self._hold(session, commands)
             return
+        if session.tracking is not None and self._waits_for_eviction(session, session.tracking):
+            self._hold(session, commands)
+            return
         dispatch = self.replica.dispatch
         specs: list[CommandSpec] = []
         collected: list[Args] = []
@@ -255,22 +261,22 @@ class Connections:
                     self._hold(session, commands[position:])
                     return
             spec, args = self._admitter.reserve(spec, args, growth)
-            if self._monitoring:
-                self.monitors.note(session, commands[position], args[0] if spec is ANSWERED else None, transaction)
-            if session.tracking is not None:
-                self.tracking.remember(session, spec, args)
             may_block = spec.blocking is not None and session.kind == "normal" and spec.blocking.may_wait(args)
-            if spec.is_data and not may_block and not spec.may_be_long(args):
+            runs_alone = not spec.is_data or may_block or spec.may_be_long(args)
+            if runs_alone:
+                # A node command, a blocking command or a long read is answered outside the router's order. So it runs
+                # only after everything before it has been answered.
+                dispatch(session, specs, collected, arrived_ns)
+                specs, collected = [], []
+                if session.pending:
+                    self._hold(session, commands[position:])
+                    return
+            if self._monitoring or session.tracking is not None:
+                self._observe(session, spec, args, commands[position], transaction)
+            if not runs_alone:
                 specs.append(spec)
                 collected.append(args)
                 continue
-            # A node command, a blocking command or a long read is answered outside the router's order. So it runs
-            # alone, and only after everything before it has been answered.
-            dispatch(session, specs, collected, arrived_ns)
-            specs, collected = [], []
-            if session.pending:
-                self._hold(session, commands[position:])
-                return
             session.last_command = spec.name
             if spec.is_data and not may_block:
                 if self._read_alone(session, spec, args, arrived_ns):
@@ -284,6 +290,31 @@ class Connections:
                 session.backlog.appendleft(rest)
             return
         dispatch(session, specs, collected, arrived_ns + 1)
+
+    def _waits_for_eviction(self, session: Session, mode: TrackingMode) -> bool:
+        """Return whether a tracking client is held until the keys that its last write has displaced are evicted.
+
+        As in Redis, it then gets their invalidations before its next reply. It is held at most once for each write.
+        """
+        has_added_data, mode.has_added_data = mode.has_added_data, False
+        return has_added_data and not session.pending and self.replica.evicts_first(session)
+
+    def _observe(
+        self, session: Session, spec: CommandSpec, args: Args, sent: Args, transaction: Transaction | None
+    ) -> None:
+        """Report a command to monitors and to client tracking. Admission has turned ``sent`` into ``args``."""
+        if session.is_monitor and not spec.is_data:
+            # The command may change whether the client gets lines, which must not apply to those of earlier commands.
+            self.monitors.send()
+        if self._monitoring:
+            self.monitors.note(session, sent, args[0] if spec is ANSWERED else None, transaction)
+        # A CLIENT command leaves CLIENT CACHING in force, even if it is refused.
+        if spec is not ANSWERED or not self._is_client_command(sent):
+            self.tracking.remember(session, spec, args)
+
+    def _is_client_command(self, args: Args) -> bool:
+        client = self._by_name[b"CLIENT"]
+        return self.table.find(args[0]) is client and (len(args) == 1 or args[1].upper() in client.subcommands)
 
     def _may_follow_scripts(self, session: Session, commands: list[Args]) -> bool:
         """Return whether some commands are all scripts, and may be queued behind the session's pending ones."""

@@ -66,6 +66,9 @@ class NodeCommands:
     def serve(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
         """Run a node command or start a blocking command; return False if the session is now held or closed."""
         replica = self._replica
+        if session.subscribed_names:
+            # Messages from before a HELLO or a RESET belong before its reply, in the protocol that was in use.
+            self._pubsub.send_messages()
         call = NodeCall(self, replica.this_node, session)
         reply = replica.blocked.wait(session, spec, args) if spec.is_data else self._run(call, spec, args, arrived_ns)
         if isinstance(reply, Pending):
@@ -125,7 +128,7 @@ class NodeCommands:
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run a queued transaction that contains node commands."""
-        self._tracking.expect_scripts(call.session)
+        self._tracking.remember_transaction(call.session)
         return MixedTransaction(call, self._watches, self._replica.client, self._run).begin()
 
     def end_feeds(self, session: Session) -> None:

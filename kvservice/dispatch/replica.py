@@ -96,6 +96,8 @@ class Replica:
 
         dispatch/leader/maxmemory replaces it once the state is loaded.
         """
+        self.evicts_first: Callable[[Session], bool] = lambda _session: False
+        """Evicts keys if memory is above the limit. If it returns True, it releases the session when they are gone."""
 
         self.runner = runner = Runner(machine, stats, self._release, call_later)
         runner.is_stale = config.read_mode == "stale"

@@ -400,7 +400,9 @@ class Runner:
     def run_node_command(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
         """Run and count a command about this node or the connection."""
         timing = (call.session, arrived_ns, perf_counter_ns())
-        return self.machine.call(call, spec, [args], Mode.NODE, self.meter, timing)[0]
+        # An EXEC is counted with its data commands (dispatch/clients/multi).
+        meter = None if spec.name == "exec" else self.meter
+        return self.machine.call(call, spec, [args], Mode.NODE, meter, timing)[0]
 
     def _note_use(self, call: Call) -> None:
         if self.touch is not None:

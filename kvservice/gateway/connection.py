@@ -31,7 +31,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
-from kvservice.protocol.reply import PushReply, Reply
+from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Session
 from kvservice.security.protected_mode import DENIED, denies
@@ -482,9 +482,9 @@ class Connection(Session, asyncio.Protocol):
         kept: list[Reply] = []
         for reply in replies:
             mode = self.reply_mode
-            if isinstance(reply, PushReply) or mode == "on":
+            if mode == "on" or isinstance(reply, (PushReply, Several)):
                 kept.append(reply)
-            elif mode == "skip-next":
+            if mode == "skip-next":
                 self.reply_mode = "skip"
             elif mode == "skip":
                 self.reply_mode = "on"

@@ -9,6 +9,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.state_machine.tables.subscriptions import PATTERN
+from kvservice.state_machine.tables.watched_keys import WatchTable
 
 
 def last_command(session: Session, table: CommandTable) -> str:
@@ -20,7 +21,7 @@ def last_command(session: Session, table: CommandTable) -> str:
     return session.last_command or "NULL"
 
 
-def describe(session: Session, now_s: float, table: CommandTable, running: Args) -> str:
+def describe(session: Session, now_s: float, table: CommandTable, watches: WatchTable, running: Args) -> str:
     """Return one line of CLIENT LIST; ``now_s`` is the loop's time, ``running`` the command that the session waits for.
 
     The memory fields show what the connection really uses. Redis keeps buffers of 16 KiB for each connection, so its
@@ -35,10 +36,12 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args)
         ("P", bool(session.subscribed_names)),
         ("x", transaction is not None),
         ("b", session.held),
+        ("d", watches.is_broken(session.watch)),
         ("U", session.is_unix),
         ("e", session.no_evict),
         ("T", session.no_touch),
     )
+    queued = -1 if transaction is None else len(transaction.commands) + transaction.dropped_count
     flags = "".join(mark for mark, is_so in marks if is_so)
     command_bytes, own_bytes = len(encode_commands([running])) if running else 0, sum(map(len, running))
     unsent, received, room, arguments = session.output_buffer_bytes, 0, 0, 0
@@ -48,7 +51,7 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args)
         f"id={session.id} addr={session.address} laddr={session.local_address} fd={session.fd} "
         f"name={shown(session.name)} age={int(now_s - session.created_s)} "
         f"idle={max(0, int(now_s - session.last_active_s))} flags={flags or 'N'} db={session.db} "
-        f"{_subscriptions(session)} multi={-1 if transaction is None else len(transaction.commands)} "
+        f"{_subscriptions(session)} multi={queued} "
         f"watch={session.keys_watched} qbuf={received + command_bytes} qbuf-free={room} "
         f"argv-mem={arguments + own_bytes} multi-mem={0 if transaction is None else transaction.bytes} "
         f"rbs={session.reply_buffer_bytes} rbp=0 "

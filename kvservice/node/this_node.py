@@ -24,12 +24,13 @@ from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapsho
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import CommandTable
+from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.settings.redis_names import REDIS_SETTINGS, change_redis_settings
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.users import UserTable
+from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
 
 
@@ -63,7 +64,7 @@ class ThisNode:
         self.held_calls: set[Session] = set()
         """gRPC and HTTP calls that are blocked. They are not among ``sessions``."""
         users = machine.context.tables.of(UserTable)
-        self.rights = Rights(config, table, users, self.sessions, lambda each: describe(each, monotonic(), table, []))
+        self.rights = Rights(config, table, users, self.sessions, self.describe)
         """The ACL users."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
@@ -104,6 +105,10 @@ class ThisNode:
                 pairs.append((name, self._own_settings.pop(name)))
         if changed := change_redis_settings(self.config, pairs):
             self.config_changed(changed)
+
+    def describe(self, session: Session, running: Args = ()) -> str:
+        """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
+        return describe(session, monotonic(), self.table, self.machine.context.tables.of(WatchTable), running)
 
     def config_changed(self, fields: frozenset[str]) -> None:
         """Notify the listeners that some settings have changed."""

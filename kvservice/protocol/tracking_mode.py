@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+MODE_OF_CACHING: Final = {b"YES": "optin", b"NO": "optout"}
+"""The mode in which each argument of CLIENT CACHING is valid."""
+
 
 class TrackingMode:
     """The tracking options of one client."""
 
-    __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect")
+    __slots__ = ("asks", "has_added_data", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect")
 
     def __init__(self) -> None:
         self.is_broadcast = False
@@ -16,6 +21,8 @@ class TrackingMode:
         """``optin`` tracks only reads after CLIENT CACHING YES; ``optout`` all but those after CLIENT CACHING NO."""
         self.is_marked = False
         """Whether CACHING was sent for the next command."""
+        self.has_added_data = False
+        """Whether the client's last command may have taken memory above maxmemory."""
         self.no_loop = False
         """NOLOOP: no invalidations for the client's own writes."""
         self.redirect = 0

@@ -13,7 +13,7 @@ from kvservice.protocol.table import Args, CommandSpec
 class Transaction:
     """The commands of one caller between MULTI and EXEC."""
 
-    __slots__ = ("bytes", "commands", "is_aborted", "specs")
+    __slots__ = ("bytes", "commands", "dropped_count", "is_aborted", "specs")
 
     def __init__(self) -> None:
         self.specs: list[CommandSpec] = []
@@ -22,6 +22,8 @@ class Transaction:
         self.bytes = 0
         self.is_aborted = False
         """Whether a command could not be queued, in which case EXEC aborts."""
+        self.dropped_count = 0
+        """How many commands had been queued by then, for CLIENT LIST."""
 
     def queue(self, spec: CommandSpec, args: Args) -> None:
         """Add a command. Hot path."""
@@ -32,6 +34,7 @@ class Transaction:
     def abort(self) -> None:
         """Mark the transaction so that EXEC aborts, and drop the queued commands."""
         self.is_aborted = True
+        self.dropped_count += len(self.commands)
         self.specs.clear()
         self.commands.clear()
         self.bytes = 0

@@ -88,7 +88,11 @@ class DraftEntry(NamedTuple):
         journal = self.journal
         # A repair may have replaced the state meanwhile.
         if journal is None or not journal.can_redo or (machine.digests.value, machine.clock.stamp_ms) != self.based_on:
+            context = machine.context
+            # The lookups were counted when the commands ran in the draft.
+            lookups = context.hits, context.misses
             machine.replay(self.payload)
+            context.hits, context.misses = lookups
             return
         if self.keyless:
             machine.replay(self.keyless)

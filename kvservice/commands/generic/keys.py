@@ -107,9 +107,9 @@ def type_(ctx: Context, args: Args) -> Reply:
     """Tells the type of the value at a key."""
     value = ctx.db.get(args[1])
     if value is None:
-        if ctx.on_miss is not None:
-            ctx.on_miss(args[1])
+        ctx.missed(args[1])
         return Status(b"none")
+    ctx.hits += 1
     return STRING if type(value) in STRING_TYPES else Status(type_of(value).type_name)
 
 

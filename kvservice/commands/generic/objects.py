@@ -49,8 +49,18 @@ command.container("object", "Holds the commands that show a value's inside.", HE
 )  # fmt: skip
 def encoding(ctx: Context, args: Args) -> Reply:
     """Names the inner form of a value."""
-    value = ctx.db.get(args[2])
+    value = _read(ctx, args[2])
     return None if value is None else type_of(value).encoding(value)
+
+
+def _read(ctx: Context, key: bytes) -> Value | None:
+    """Return the value at a key or None, and count the hit or miss."""
+    value = ctx.db.get(key)
+    if value is None:
+        ctx.missed(key)
+    else:
+        ctx.hits += 1
+    return value
 
 
 def references_of(value: Value) -> int:
@@ -65,7 +75,7 @@ def references_of(value: Value) -> int:
 def frequency(ctx: Context, args: Args) -> Reply:
     """Tells how often a key is used."""
     db = ctx.db
-    if db.get(args[2]) is None:
+    if _read(ctx, args[2]) is None:
         return None
     if db.access is None or not db.access.lfu:
         raise RequestError(NOT_LFU)
@@ -79,7 +89,7 @@ def frequency(ctx: Context, args: Args) -> Reply:
 def idle_seconds(ctx: Context, args: Args) -> Reply:
     """Tells how long ago a key was used."""
     db = ctx.db
-    if db.get(args[2]) is None:
+    if _read(ctx, args[2]) is None:
         return None
     now_ms = ctx.clock.now_ms
     access = db.track_use(now_ms)
@@ -95,5 +105,5 @@ def idle_seconds(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def reference_count(ctx: Context, args: Args) -> Reply:
     """Counts the references to a value."""
-    value: Value | None = ctx.db.get(args[2])
+    value = _read(ctx, args[2])
     return None if value is None else references_of(value)

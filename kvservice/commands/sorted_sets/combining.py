@@ -137,16 +137,16 @@ class Options(NamedTuple):
     """0 means no limit."""
 
 
-def _sources(ctx: Context, keys: Sequence[bytes], is_read: bool) -> list[Set | SortedSet]:
+def _sources(ctx: Context, keys: Sequence[bytes]) -> list[Set | SortedSet]:
     """Return the sets or sorted sets at some keys. Raise WrongType."""
     values = [*map(ctx.db.get, keys)]
-    if not {*map(type, values)} <= {Set, SortedSet, type(None)}:
-        raise WrongType
-    if is_read:
-        missing = [key for key, value in zip(keys, values, strict=True) if value is None]
-        for key in missing:
+    for key, value in zip(keys, values, strict=True):
+        if value is None:
             ctx.missed(key)
-        ctx.hits += len(values) - len(missing)
+            continue
+        ctx.hits += 1
+        if type(value) is not Set and type(value) is not SortedSet:
+            raise WrongType
     return [NO_MEMBERS if value is None else cast("Set | SortedSet", value) for value in values]
 
 
@@ -158,7 +158,7 @@ def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tup
     end = first + 1 + count
     if end > len(args):
         raise RequestError(SYNTAX_ERROR)
-    values = _sources(ctx, args[first + 1 : end], is_read=first == 1)
+    values = _sources(ctx, args[first + 1 : end])
     return values, _options(ctx, args[end:], words, count)
 
 

@@ -145,7 +145,7 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
 def zrangestore(ctx: Context, args: Args) -> Reply:
     """Stores a range of members at another key."""
     selection = selection_of(args, 3, is_stored=True)
-    members = found(ctx, args[2], SortedSet) or SortedSet()
+    members = read(ctx, args[2], SortedSet) or SortedSet()
     first, count = selection.ranks(members) if len(members) else (0, 0)
     ctx.expect(count)
     return store(ctx, args[1], gathered(members.range(*span) for span in spans(first, count)), b"zrangestore")

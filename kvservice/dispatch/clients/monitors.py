@@ -34,7 +34,8 @@ _ESCAPES = {
 class Monitors:
     """The sessions that have sent MONITOR to this node."""
 
-    def __init__(self, table: CommandTable, call_soon: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(self, table: CommandTable, databases: int, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        self._databases = {b"%d" % index: index for index in range(databases)}
         self._table = table
         self._call_soon = call_soon
         self.sessions: dict[Session, None] = {}
@@ -42,7 +43,8 @@ class Monitors:
         self._waiting_bytes = 0
 
     def add(self, session: Session) -> None:
-        """Make a session a monitor."""
+        """Make a session a monitor, from the next command on."""
+        self.send()
         self.sessions[session] = None
         session.is_monitor = True
         session.update_flags()
@@ -62,13 +64,16 @@ class Monitors:
         if not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
-        # Redis shows a command when it has run: SELECT in the database that it chose.
-        db = int(args[1]) if args[0].upper() == b"SELECT" and args[1].isdigit() else session.db
-        where = f"[{db} {'unix:' if session.is_unix else ''}{session.address}]"
+        db, address = session.db, f"{'unix:' if session.is_unix else ''}{session.address}"
         for each in [*queued, args]:
+            # Redis shows a command when it has run: SELECT in the database that it chose.
+            if each[0].upper() == b"SELECT":
+                db = self._databases.get(bytes(each[1]), db)
+            elif each[0].upper() == b"RESET":
+                db = 0
             its_spec = self._table.find(each[0])
             if its_spec is not None and not _is_hidden(its_spec, each):
-                self._show(where, each)
+                self._show(f"[{db} {address}]", each)
 
     def note_of_script(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called."""
@@ -79,7 +84,7 @@ class Monitors:
         if all(session.is_closed for session in self.sessions):
             return
         if not self._lines:
-            self._call_soon(self._send)
+            self._call_soon(self.send)
         try:
             words = " ".join(f'"{word.decode("latin-1").translate(_ESCAPES)}"' for word in redacted(args))
             self._lines.append(f"+{time():.6f} {where} {words}\r\n")
@@ -88,14 +93,17 @@ class Monitors:
             return
         self._waiting_bytes += len(words)
         if self._waiting_bytes > WAITING_BYTES_MAX:
-            self._send()
+            self.send()
 
-    def _send(self) -> None:
+    def send(self) -> None:
+        """Send the lines that have been collected."""
         lines, self._lines, self._waiting_bytes = self._lines, [], 0
         try:
             encoded = "".join(lines).encode()
             for session in [*self.sessions] if encoded else ():
-                session.push(encoded)
+                # Unlike messages and invalidations, these lines count as replies for CLIENT REPLY.
+                if session.reply_mode == "on":
+                    session.push(encoded)
         except Exception as error:
             self._fail(error)
 

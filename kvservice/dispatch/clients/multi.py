@@ -12,6 +12,7 @@ Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
 from time import perf_counter_ns
 from typing import Final, NamedTuple, cast
 
@@ -78,8 +79,8 @@ class Transactions:
         transaction = session.transaction
         name = spec.name if spec is not None else ""
         match name:
-            case "multi":
-                return self._multi(session, spec, args, error)
+            case "multi" if error is None:
+                return self._multi(session, spec, args)
             case "exec":
                 return self._exec(session, spec, args, error)
             case "discard" if error is None:
@@ -184,25 +185,23 @@ class Transactions:
             transaction.queue(spec, args)
         return None
 
-    def _multi(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
-        if error is not None:
-            return spec, args, error
+    def _multi(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
-            return spec, args, RequestError("MULTI calls can not be nested")
+            return self._failed(session, spec, args, RequestError("MULTI calls can not be nested"))
         session.transaction = Transaction()
         self._count(spec)
         return ANSWERED, ANSWER_OK, None
 
     def _discard(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is None:
-            return spec, args, RequestError("DISCARD without MULTI")
+            return self._failed(session, spec, args, RequestError("DISCARD without MULTI"))
         self.end(session)
         self._count(spec)
         return ANSWERED, ANSWER_OK, None
 
     def _watch(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
-            return spec, args, RequestError("WATCH inside MULTI is not allowed")
+            return self._failed(session, spec, args, RequestError("WATCH inside MULTI is not allowed"))
         args = self._watches.command(session, args[1:])
         internal_spec = self._replica.table.find_any(args[0])
         assert internal_spec is not None
@@ -210,14 +209,19 @@ class Transactions:
 
     def _exec(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         transaction = session.transaction
-        if transaction is None:
-            return spec, args, error or RequestError("EXEC without MULTI")
-        if error is None and session.forbids is not None:
+        if error is None and transaction is not None and session.forbids is not None:
             # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
-        if error is not None or transaction.is_aborted:
+        if error is not None:
             self.end(session)
-            return spec, args, TransactionAborted() if error is None else discarded(error)
+            # Redis shows an EXEC even if it is refused, because it ends the transaction.
+            self._show(session, args)
+            return spec, args, discarded(error)
+        if transaction is None:
+            return self._failed(session, spec, args, RequestError("EXEC without MULTI"))
+        if transaction.is_aborted:
+            self.end(session)
+            return self._failed(session, spec, args, TransactionAborted())
         if not all(queued.is_data for queued in set(transaction.specs)):
             # EXEC runs as a node command then, and starts a MixedTransaction.
             return spec, args, None
@@ -239,6 +243,18 @@ class Transactions:
         """Count a command that admission itself has carried out, as taking no time."""
         assert spec is not None
         self._replica.stats.ran(spec, 1, 0, 0)
+
+    def _failed(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError) -> Admitted:
+        """Answer a command with its own error. Unlike a refused command it has run, so it is counted and shown."""
+        assert spec is not None
+        self._count(spec)
+        self._replica.stats.failed(spec, error)
+        self._show(session, args)
+        return ANSWERED, answered(ErrorReply(error)), None
+
+    def _show(self, session: Session, args: Args) -> None:
+        if self._monitors.sessions:
+            self._monitors.note(session, args, None, None)
 
     def end(self, session: Session) -> None:
         """Discard the queued commands of a session, and unwatch its keys."""
@@ -283,9 +299,12 @@ class MixedTransaction:
             # The commands that a script calls are checked as it runs, against the ACL rules of the client.
             caller.user, caller.forbids = session.user, session.forbids
             caller.on_script_reads = session.on_script_reads
+            caller.logged_as = session, [b"EXEC", *chain.from_iterable(commands)]
             caller.update_flags()
             self._internal.ask(session.db, [composed(watch, specs, commands)], self._data_replied, caller)
         else:
+            node = self._call.node
+            node.stats.ran(node.table.by_name[b"EXEC"], 1, 0, 0)
             self._data_replied([[OK] * len(specs)])
         return self._pending
 
@@ -327,7 +346,10 @@ class MixedTransaction:
         self._continue()
 
     def _end(self, reply: Reply) -> None:
-        self._call.session.transaction = None
+        session = self._call.session
+        session.transaction = None
+        if session.tracking is not None:
+            session.tracking.is_marked = False
         self._pending.resolve(reply)
 
 

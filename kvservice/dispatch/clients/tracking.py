@@ -21,8 +21,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice
+from sys import maxsize
 from typing import Final
 
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.internal_client import InternalSession
 from kvservice.dispatch.runner import Runner
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
@@ -33,16 +36,17 @@ from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.protocol.tracking_mode import ScriptReads, TrackingMode
-from kvservice.state_machine.tables.subscriptions import CHANNEL
+from kvservice.protocol.tracking_mode import MODE_OF_CACHING, ScriptReads, TrackingMode
 
-KEYS_MAX: Final = 1_000_000
-"""The size of the tracking table. The oldest keys are invalidated to make room."""
+EVICTED_KEYS_MAX: Final = 2000
+"""Keys that are invalidated in one event-loop turn to make room, in a few milliseconds."""
 EVICTED_SHARE: Final = 1000
 """A full table loses one key in so many at once. Finding the first key of a dict means passing all the entries that
 were deleted before it, which takes too long to do for each read."""
 OWED_BYTES_MAX: Final = 1024 * 1024
 """If more than this is queued for a client that waits for a reply, it is told to flush its whole cache instead."""
+AWAITED_READS: Final = ("exec", "xread")
+"""The commands with tracked reads whose reply may be awaited instead of pending (dispatch/node_commands)."""
 INVALIDATIONS: Final = b"__redis__:invalidate"
 """The channel on which a RESP2 client receives invalidations, through a second connection."""
 
@@ -64,7 +68,9 @@ class Tracking:
         self._pairs = 0
         """The sum of the sizes of the dicts in ``_readers``."""
         self._overdraft = 0
-        """By how many keys the table may exceed KEYS_MAX, because the last eviction could not remove them."""
+        """By how many keys the table may exceed its limit, because the last eviction could not remove them."""
+        self._keys_max = maxsize
+        self._is_eviction_scheduled = False
         self._prefixes: PrefixIndex[dict[Session, None]] = PrefixIndex()
         self.interest = Interest((self._readers,), (self._prefixes,))
         self._changed: list[tuple[bytes, Session | None]] = []
@@ -102,6 +108,12 @@ class Tracking:
         self._machine.follow(self, is_on=bool(self.sessions))
         self._runner.needs_author = bool(self.sessions)
 
+    def set_limit(self, keys_max: int) -> None:
+        """Set the size of the table; 0 for no limit. The oldest keys are invalidated to make room."""
+        self._keys_max = keys_max or maxsize
+        if len(self._readers) > self._keys_max:
+            self._evict()
+
     def counts(self) -> tuple[int, int, int]:
         """Return the numbers of tracked keys, of (key, client) pairs, and of prefixes."""
         return len(self._readers), self._pairs, len(self._prefixes)
@@ -109,24 +121,45 @@ class Tracking:
     # -- what clients read --------------------------------------------------------------------------------------------
 
     def remember(self, session: Session, spec: CommandSpec, args: Args) -> None:
-        """Record the keys that a command of a tracking client reads."""
+        """Record the keys that an admitted command of a tracking client reads."""
         mode = session.tracking
         if mode is None or spec.name.startswith("client"):
+            return
+        mode.has_added_data = spec.deny_oom
+        if spec.name == "exec":
+            # It has node commands, and ``remember_transaction`` follows when it begins.
             return
         if spec.is_script:
             self.expect_scripts(session)
         is_tracked = mode.tracks_next
         # CLIENT CACHING before MULTI applies to the whole transaction.
         mode.is_marked = mode.is_marked and session.transaction is not None
-        if not is_tracked:
+        if is_tracked:
+            self._add_reads(session, spec, args)
+
+    def remember_transaction(self, session: Session) -> None:
+        """Record the keys that the queued commands read, for an EXEC with node commands. Some may be CLIENT CACHING."""
+        self.expect_scripts(session)
+        mode, transaction = session.tracking, session.transaction
+        assert transaction is not None
+        if mode is None:
             return
+        for spec, args in zip(transaction.specs, transaction.commands, strict=True):
+            if spec.name == "client|caching":
+                mode.is_marked |= MODE_OF_CACHING.get(args[2].upper()) == mode.asks
+            elif mode.tracks_next:
+                self._add_reads(session, spec, args)
+                if spec.is_script:
+                    self.expect_scripts(session)
+
+    def _add_reads(self, session: Session, spec: CommandSpec, args: Args) -> None:
         table = self._machine.table
         inside = [(spec, args)] if spec.inside is None else [(table.spec_for(each), each) for each in spec.inside(args)]
         for its_spec, command in inside:
             if its_spec.needs_leader and not its_spec.is_script and not its_spec.is_write:
                 for key in its_spec.keys_of(command):
                     self._add_reader(bytes(key), session)
-        if len(self._readers) > KEYS_MAX + self._overdraft:
+        if len(self._readers) > self._keys_max + self._overdraft:
             self._evict()
 
     def _add_reader(self, key: bytes, session: Session) -> None:
@@ -140,11 +173,18 @@ class Tracking:
 
     def _evict(self) -> None:
         """Invalidate the oldest keys."""
-        room = KEYS_MAX // EVICTED_SHARE
+        before, wanted = len(self._readers), self._keys_max - self._keys_max // EVICTED_SHARE
         # A key stays in the table while its reader has replies outstanding, so a loop until there is room may not end.
-        for key in [*islice(self._readers, len(self._readers) + room - KEYS_MAX)]:
+        for key in [*islice(self._readers, min(max(0, before - wanted), EVICTED_KEYS_MAX))]:
             self._invalidate_readers(key)
-        self._overdraft = len(self._readers) + room - KEYS_MAX
+        self._overdraft = max(0, len(self._readers) - wanted)
+        if self._overdraft and len(self._readers) < before and not self._is_eviction_scheduled:
+            self._is_eviction_scheduled = True
+            self._call_soon(self._evict_more)
+
+    def _evict_more(self) -> None:
+        self._is_eviction_scheduled = False
+        self._evict()
 
     def expect_scripts(self, session: Session) -> None:
         """Decide whether the keys that a session's next scripts read are tracked. It applies to pending ones too."""
@@ -163,7 +203,7 @@ class Tracking:
             self._invalidate(session, key)
         for key in reads.current:
             self._add_reader(key, session)
-        if len(self._readers) > KEYS_MAX + self._overdraft:
+        if len(self._readers) > self._keys_max + self._overdraft:
             self._evict()
 
     # -- what happens to keys -----------------------------------------------------------------------------------------
@@ -174,8 +214,23 @@ class Tracking:
             self._invalidate_readers(key)
         if self._prefixes.lengths:
             self._schedule_send()
-            running = self._runner.running
-            self._changed.append((key, None if running is None else running.session))
+            # As in Redis, NOLOOP does not hold back broadcasts about what a client's scripts have changed.
+            running = self._running
+            self._changed.append((key, None if running is None or running.has_scripts else self._author()))
+
+    @property
+    def _running(self) -> Call | None:
+        """The call that is changing a key. Between entries, keys expire or leave the table without one."""
+        return self._runner.running if self._machine.context.applying else None
+
+    def _author(self) -> Session | None:
+        """Return the client whose command is changing a key, if it is known."""
+        running = self._running
+        # A blocked client's command runs within that of another client.
+        if running is None or self._machine.ready_keys.is_serving:
+            return None
+        session = running.session
+        return session.logged_as[0] if isinstance(session, InternalSession) and session.logged_as else session
 
     def expired_removed(self, index: int, key: bytes) -> None:
         """Invalidate a key that has expired."""
@@ -212,17 +267,20 @@ class Tracking:
                 continue
             if self._may_get_older_answer(session):
                 self._add_reader(key, session)
-            running = self._runner.running
-            if not (mode.no_loop and running is not None and running.session is session):
+            if not (mode.no_loop and self._author() is session):
                 self._invalidate(session, key)
 
     def _may_get_older_answer(self, session: Session) -> bool:
         """Return whether a client waits for replies that may be older or newer than the current change."""
-        running = self._runner.running
+        if session.awaited is not None and session.last_command in AWAITED_READS:
+            return True
+        running = self._running
         if running is None or running.session is not session:
             return session.pending > 0
-        # The client makes the change itself. What this same command or transaction has read is older than the change.
-        return session.pending > 1 or len(running.commands) > 1
+        # The client makes the change itself. A transaction may go on to read the key, which is harmless only if an
+        # invalidation follows its reply.
+        may_read_unnoticed = session.tracking is not None and session.tracking.no_loop and running.specs[0].inside
+        return session.pending > 1 or len(running.commands) > 1 or bool(may_read_unnoticed)
 
     # -- sending ------------------------------------------------------------------------------------------------------
 
@@ -296,7 +354,8 @@ class Tracking:
         try:
             if receiver.protocol == 3:
                 receiver.push(encode_resp3([PushReply([b"invalidate", keys])]))
-            elif mode.redirect and CHANNEL + INVALIDATIONS in receiver.subscribed_names:
+            elif mode.redirect and receiver.subscribed_names:
+                # As in Redis, any subscription will do: the client can tell messages from replies.
                 receiver.push(encode_resp2([[b"message", INVALIDATIONS, keys]]))
         except Exception as error:
             # Closing is safe: a client flushes its cache when it loses the connection.

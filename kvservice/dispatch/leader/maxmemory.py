@@ -16,6 +16,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from time import perf_counter, time_ns
 from typing import Final
 
@@ -72,12 +73,15 @@ class MemoryLimit:
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
+        self._waiting: list[Session] = []
+        """The sessions that are held until the next eviction is answered."""
         self._overhead_bytes = 0
         self._over_since_s: float | None = None
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
         self.config_changed(POLICY_FIELDS)
         replica.make_room = self.make_room
+        replica.evicts_first = self._evicts_first
         replica.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
@@ -98,6 +102,12 @@ class MemoryLimit:
         may_evict = replica.config.maxmemory and not self._leaving and not replica.pauses.is_paused
         if may_evict and replica.status.node.is_leader and replica.status.refusal is None:
             self.make_room()
+
+    def _evicts_first(self, session: Session) -> bool:
+        self._shrink()
+        if self._leaving:
+            self._waiting.append(session)
+        return bool(self._leaving)
 
     def _count_time_above(self) -> None:
         stats, limit = self._replica.stats, self._replica.config.maxmemory
@@ -180,6 +190,10 @@ class MemoryLimit:
         """Note that the victims of the oldest proposal were deleted."""
         self._replica.stats.evicted_keys += count
         self._evictor.settled(self._leaving.popleft())
+        waiting, self._waiting = self._waiting, []
+        for session in waiting:
+            # The invalidations are sent first: they were scheduled when the keys were deleted.
+            self._replica.timers.soon(partial(self._replica.runner.settle, session))
         if count and not self._leaving:
             self._replica.timers.after(0.0, self._shrink)
 

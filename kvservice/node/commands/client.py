@@ -14,7 +14,7 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
-from kvservice.node.client_line import describe, shown
+from kvservice.node.client_line import shown
 from kvservice.node.commands.client_kill import client_type, kill, kind_of
 from kvservice.node.commands.connection import checked_name, is_printable
 from kvservice.node.commands.tracking import caching, getredir, tracking, trackinginfo
@@ -27,7 +27,7 @@ HELP: Final = """
 CACHING (YES|NO)
     Choose whether what the next command reads is remembered, with OPTIN or OPTOUT.
 GETREDIR
-    Return the connection that invalidations go to: always -1.
+    Return the connection that invalidations go to: 0 for this one, -1 for none.
 GETNAME
     Return this connection's name.
 ID
@@ -75,9 +75,7 @@ command = CommandGroup("connection", plane=Plane.SERVER)
 
 
 def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Reply:
-    now_s = time.monotonic()
-    table = call.node.table
-    lines = [describe(session, now_s, table, args if session is call.session else []) + "\n" for session in sessions]
+    lines = [call.node.describe(session, args if session is call.session else []) + "\n" for session in sessions]
     return Verbatim("".join(lines).encode("utf-8", "surrogateescape"))
 
 

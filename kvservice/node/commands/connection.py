@@ -170,6 +170,7 @@ def forget_settings(session: Session) -> None:
     session.protocol = 2
     session.name = b""
     session.user = DEFAULT
-    session.reply_mode = "on"
+    # After CLIENT REPLY SKIP, the reply to RESET is skipped like any other.
+    session.reply_mode = "skip" if session.reply_mode == "skip" else "on"
     session.no_evict = False
     session.no_touch = False

@@ -10,7 +10,7 @@ from __future__ import annotations
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.node.ports import ServerCall, ServerHandler
-from kvservice.protocol.reply import OK, Pending, Reply
+from kvservice.protocol.reply import OK, Pending, Reply, Several
 from kvservice.protocol.table import ALL_KEYS, Args, Plane
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD
 
@@ -75,6 +75,11 @@ command.add(
 def monitor(call: ServerCall, args: Args) -> Reply:
     """Shows what other clients do."""
     _check_feeds(call, args)
+    if call.session.transaction is not None:
+        raise RequestError("MONITOR isn't allowed for DENY BLOCKING client")
+    if call.session.is_monitor:
+        # Redis ignores the command, and sends no reply.
+        return Several()
     call.service.monitor(call.session)
     return OK
 

@@ -5,31 +5,28 @@ Reference: Redis `tracking.c` and `clientCommand`, for the texts and the order o
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Iterable
-
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply, SetReply
 from kvservice.protocol.table import Args
-from kvservice.protocol.tracking_mode import TrackingMode
+from kvservice.protocol.tracking_mode import MODE_OF_CACHING, TrackingMode
 
 SWITCHING = "before disabling tracking for this client, and then re-enabling it with a different mode."
 
 
 def tracking(call: ServerCall, args: Args) -> Reply:
     """Turn client-side caching invalidations on or off for this connection."""
-    mode = _mode_of(call, args[3:])
-    switch = args[2].upper()
+    mode, prefixes, asks = _options_of(call, args[3:])
+    switch, present = args[2].upper(), call.session.tracking
     if switch == b"ON":
-        _check(mode, call.session.tracking)
-        if call.session.tracking is not None:
+        _check(mode, prefixes, asks, present)
+        mode.asks = asks.pop() if asks else ""
+        mode.prefixes = dict.fromkeys(prefixes or [b""] * mode.is_broadcast)
+        if present is not None:
             # Prefixes add up.
-            mode.prefixes = call.session.tracking.prefixes | mode.prefixes
-            mode.is_marked = call.session.tracking.is_marked
-        elif mode.is_broadcast and not mode.prefixes:
-            mode.prefixes[b""] = None
+            mode.prefixes = present.prefixes | mode.prefixes
+            mode.is_marked = present.is_marked
         call.service.track(call.session, mode)
     elif switch == b"OFF":
         call.service.track(call.session, None)
@@ -38,19 +35,17 @@ def tracking(call: ServerCall, args: Args) -> Reply:
     return OK
 
 
-def _mode_of(call: ServerCall, options: Args) -> TrackingMode:
-    """Parse the options, without checking them against each other. Raise RequestError."""
+def _options_of(call: ServerCall, options: Args) -> tuple[TrackingMode, list[bytes], set[str]]:
+    """Parse the options into a mode, the prefixes, and which of OPTIN and OPTOUT are given. Raise RequestError."""
     mode = TrackingMode()
+    prefixes: list[bytes] = []
+    asks: set[str] = set()
     words = iter(options)
-    in_order: list[bytes] = []
     for word in words:
         option = word.upper()
         if option in (b"REDIRECT", b"PREFIX") and (value := next(words, None)) is not None:
             if option == b"PREFIX":
-                if _overlaps(value, in_order):
-                    _refuse_overlap(value, mode.prefixes, "another provided", is_later=True)
-                insort(in_order, value)
-                mode.prefixes[value] = None
+                prefixes.append(value)
                 continue
             if mode.redirect:
                 raise RequestError("A client can only redirect to a single other client")
@@ -60,47 +55,55 @@ def _mode_of(call: ServerCall, options: Args) -> TrackingMode:
         elif option == b"BCAST":
             mode.is_broadcast = True
         elif option in (b"OPTIN", b"OPTOUT"):
-            if mode.asks not in ("", option.decode().lower()):
-                raise RequestError("You can't specify both OPTIN mode and OPTOUT mode")
-            mode.asks = option.decode().lower()
+            asks.add(option.decode().lower())
         elif option == b"NOLOOP":
             mode.no_loop = True
         else:
             raise RequestError(SYNTAX_ERROR)
-    return mode
+    return mode, prefixes, asks
 
 
-def _check(mode: TrackingMode, present: TrackingMode | None) -> None:
+def _check(mode: TrackingMode, prefixes: list[bytes], asks: set[str], present: TrackingMode | None) -> None:
     """Raise RequestError if options conflict with each other or with the connection's current mode."""
-    if mode.prefixes and not mode.is_broadcast:
+    if prefixes and not mode.is_broadcast:
         raise RequestError("PREFIX option requires BCAST mode to be enabled")
     if present is not None and present.is_broadcast != mode.is_broadcast:
         raise RequestError(f"You can't switch BCAST mode on/off {SWITCHING}")
-    if mode.is_broadcast and mode.asks:
+    if mode.is_broadcast and asks:
         raise RequestError("OPTIN and OPTOUT are not compatible with BCAST")
-    if present is not None and mode.asks and present.asks not in ("", mode.asks):
+    if len(asks) > 1:
+        raise RequestError("You can't specify both OPTIN mode and OPTOUT mode")
+    if present is not None and asks and present.asks not in ("", *asks):
         raise RequestError(f"You can't switch OPTIN/OPTOUT mode {SWITCHING}")
-    if present is not None:
-        in_order = sorted(present.prefixes)
-        for prefix in mode.prefixes:
-            if _overlaps(prefix, in_order):
-                _refuse_overlap(prefix, present.prefixes, "an existing")
+    existing = [] if present is None else sorted(present.prefixes)
+    overlapping = _overlapping([*existing, *prefixes])
+    for at, prefix in enumerate(prefixes):
+        if prefix in overlapping:
+            _refuse_overlap(prefix, existing, "an existing")
+            _refuse_overlap(prefix, prefixes[at + 1 :], "another provided")
 
 
-def _overlaps(prefix: bytes, in_order: list[bytes]) -> bool:
-    """Return whether a prefix overlaps with one of some sorted prefixes that do not overlap with each other."""
-    at = bisect_left(in_order, prefix)
-    return any(prefix.startswith(other) or other.startswith(prefix) for other in in_order[max(0, at - 1) : at + 1])
+def _overlapping(prefixes: list[bytes]) -> set[bytes]:
+    """Return the prefixes that start with another one, or that another one starts with."""
+    found: set[bytes] = set()
+    shortest: bytes | None = None
+    for prefix in sorted(prefixes):
+        if shortest is not None and prefix.startswith(shortest):
+            found |= {shortest, prefix}
+        else:
+            shortest = prefix
+    return found
 
 
-def _refuse_overlap(prefix: bytes, others: Iterable[bytes], which: str, *, is_later: bool = False) -> None:
-    """Raise RequestError, naming the first of the others that a prefix overlaps with."""
-    other = next(other for other in others if _overlaps(prefix, [other]))
-    pair = (other, prefix) if is_later else (prefix, other)
-    first, second = (each.decode("utf-8", "surrogateescape") for each in pair)
-    raise RequestError(
-        f"Prefix '{first}' overlaps with {which} prefix '{second}'. Prefixes for a single client must not overlap."
-    )
+def _refuse_overlap(prefix: bytes, others: list[bytes], which: str) -> None:
+    """Raise RequestError if a prefix overlaps with one of some others, and name the first."""
+    for other in others:
+        if prefix.startswith(other) or other.startswith(prefix):
+            first, second = (each.decode("utf-8", "surrogateescape") for each in (prefix, other))
+            raise RequestError(
+                f"Prefix '{first}' overlaps with {which} prefix '{second}'. "
+                "Prefixes for a single client must not overlap."
+            )
 
 
 def caching(call: ServerCall, args: Args) -> Reply:
@@ -110,7 +113,7 @@ def caching(call: ServerCall, args: Args) -> Reply:
         raise RequestError(
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
         )
-    wanted = {b"YES": "optin", b"NO": "optout"}.get(word)
+    wanted = MODE_OF_CACHING.get(word)
     if wanted is None:
         raise RequestError(SYNTAX_ERROR)
     if mode.asks != wanted:
@@ -136,7 +139,7 @@ def trackinginfo(call: ServerCall, _args: Args) -> Reply:
         (b"on", True),
         (b"bcast", mode.is_broadcast),
         (mode.asks.encode(), bool(mode.asks)),
-        (b"caching-yes" if mode.asks == "optin" else b"caching-no", mode.is_marked),
+        (b"caching-yes" if mode.asks == "optin" else b"caching-no", mode.is_marked and bool(mode.asks)),
         (b"noloop", mode.no_loop),
         (b"broken_redirect", mode.is_broken),
     ]

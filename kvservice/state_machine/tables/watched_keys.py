@@ -72,6 +72,10 @@ class WatchTable:
         """Whether any watch is intact, so that key changes must be reported."""
         return bool(self._names)
 
+    def is_broken(self, name: bytes) -> bool:
+        """Return whether there is such a watch, and one of its keys was changed."""
+        return name in self._watches and self._watches[name].is_broken
+
     def save_before(self, slot: int) -> None:
         """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""
 

@@ -21,6 +21,8 @@ from tests.kvservice.fake_node import START_MS, Bench, Peer
 CALLS = 30
 STORES = 6
 ABOUT_THE_TRANSACTION = {"multi", "exec", "discard", "watch", "unwatch", "reset", "quit"}
+FAIL_INSIDE = {"monitor"}
+"""As in Redis."""
 TELLS_WHAT_PASSES = {
     "info",
     "latency",
@@ -97,7 +99,9 @@ def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
         reply = answer(inside, here, [b"EXEC"])
         assert isinstance(reply, list), call
         assert len(reply) == 1
-        if name in TELLS_WHAT_PASSES:
+        if name in FAIL_INSIDE:
+            assert encode_resp2(reply).startswith(b"-ERR"), call
+        elif name in TELLS_WHAT_PASSES:
             assert type(reply[0]) is type(expected), call
         else:
             assert encode_resp2(reply) == encode_resp2([expected]), call

@@ -97,18 +97,17 @@ def test_the_prefixes_of_one_client_are_not_compared_in_pairs():
     peer = bench.peer()
     assert steps_of(lambda: bench.send(peer, tracked(range(MANY)), tracked(range(MANY, 2 * MANY)))) < 400 * MANY
     assert peer.taken() == [OK, OK]
-    for prefix, other in (("p7:x", "p7:"), ("p7", "p7:"), ("p", "p0:"), ("p999:", "p999:")):
+    for prefix, other in (("p7:x", "p7:"), ("p7", "p700:"), ("p", "p0:"), ("p999:", "p999:")):
         [error] = texts(bench.run(peer, f"CLIENT TRACKING ON BCAST PREFIX {prefix}"))
         assert f"Prefix '{prefix}' overlaps with an existing prefix '{other}'" in error
 
 
 @pytest.mark.parametrize("pending", [0, 1])
 def test_a_full_tracking_table_is_not_searched_for_each_read(pending, monkeypatch):
-    monkeypatch.setattr(tracking, "KEYS_MAX", 1000)
     monkeypatch.setattr(tracking, "EVICTED_SHARE", 10)
     searches, islice = [], tracking.islice
     monkeypatch.setattr(tracking, "islice", lambda *args: searches.append(args) or islice(*args))
-    bench = Bench()
+    bench = Bench(tracking_table_max_keys=1000)
     table, peer = bench.connections.tracking, bench.peer()
     table.track(peer, TrackingMode())
     peer.pending = pending

@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 
 from kvservice.dispatch.clients import tracking
+from kvservice.keyspace.expiry import expire_slice
 from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp3
+from kvservice.protocol.reply import OK, PushReply
 from kvservice.protocol.tracking_mode import TrackingMode
 from tests.kvservice.fake_node import Bench, Peer
 
@@ -28,10 +31,8 @@ def reader(bench: Bench, keys: int) -> Peer:
     return peer
 
 
-def test_a_full_table_makes_room_once_nobody_waits_for_the_answers(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tracking, "KEYS_MAX", 3)
+def test_a_full_table_makes_room_once_nobody_waits_for_the_answers() -> None:
+    bench = Bench(tracking_table_max_keys=3)
     peer = reader(bench, 9)
     assert bench.connections.tracking.counts()[0] == 9
     peer.pending = 0
@@ -66,3 +67,72 @@ def test_a_change_is_told_behind_a_reply_that_is_older(bench: Bench, is_broadcas
         bench.turn()
     assert replies_before == [1]
     assert bench.run(peer, "LLEN list") == [0]
+
+
+def tracking_client(bench: Bench, options: str = "") -> Peer:
+    peer = bench.peer()
+    bench.run(peer, "HELLO 3", f"CLIENT TRACKING ON {options}")
+    return peer
+
+
+def invalidation(key: str) -> bytes:
+    return encode_resp3([PushReply([b"invalidate", [key.encode()]])])
+
+
+def test_a_lower_limit_invalidates_the_oldest_keys_a_few_at_a_time(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tracking, "EVICTED_KEYS_MAX", 5)
+    peer = tracking_client(bench)
+    bench.run(peer, *[f"GET {number}" for number in range(20)])
+    bench.send(bench.peer(), "CONFIG SET tracking-table-max-keys 1")
+    assert bench.connections.tracking.counts()[0] == 15
+    bench.turn()
+    assert peer.taken() == [invalidation(str(number)) for number in range(19)]
+    bench.run(peer, "CONFIG SET tracking-table-max-keys 0", "MGET a b c")
+    assert bench.connections.tracking.counts()[0] == 4
+
+
+@pytest.mark.parametrize(("command", "reply"), [("GETBIT big 0", 0), ("DEL other", 0)])
+def test_a_key_that_a_write_has_displaced_is_invalidated_before_the_next_reply(command: str, reply: int) -> None:
+    bench = Bench(maxmemory=500_000, maxmemory_policy="volatile-random")
+    peer = tracking_client(bench)
+    bench.run(peer, "SET v x EXAT 4000000000")
+    bench.run(peer, "GET v")
+    assert bench.run(peer, "SET big " + "x" * 600_000) == [OK]
+    assert bench.run(peer, command) == [invalidation("v"), reply]
+
+
+@pytest.mark.parametrize(
+    ("options", "commands"),
+    [
+        ("", ["MULTI", "GET k", "CLIENT ID", "EXEC"]),
+        ("OPTIN", ["MULTI", "GET other", "CLIENT CACHING YES", "GET k", "EXEC", "GET other"]),
+        ("NOLOOP", ["MULTI", "SET k 1", "GET k", "EXEC"]),
+        ("NOLOOP", ["MULTI", "SET k 1", "GET k", "CLIENT ID", "EXEC"]),
+    ],
+)
+def test_what_a_transaction_has_read_is_tracked(bench: Bench, options: str, commands: list[str]) -> None:
+    peer = tracking_client(bench, options)
+    for command in commands:
+        assert invalidation("k") not in bench.run(peer, command)
+    bench.run(bench.peer(), "MSET other 2 k 2")
+    assert peer.taken() == [invalidation("k")]
+
+
+def test_noloop_does_not_hide_the_pop_of_a_client_that_the_own_push_has_served(bench: Bench) -> None:
+    bench.run(bench.peer(), "BLPOP list 0")
+    assert bench.run(tracking_client(bench, "BCAST NOLOOP"), "RPUSH list 1") == [1, invalidation("list")]
+
+
+def test_noloop_does_not_hide_an_expiry_that_follows_an_own_read(bench: Bench) -> None:
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+    peer = tracking_client(bench, "NOLOOP")
+    bench.run(bench.peer(), "SET k 1 PX 10")
+    bench.run(peer, "GET k")
+    bench.node.now_ms += 20
+    bench.run(bench.peer(), "DEL other")
+    bench.run(peer, "GET other")
+    expire_slice(bench.machine.databases, bench.node.now_ms, 100)
+    bench.turn()
+    assert peer.taken() == [invalidation("k")]
