@@ -24,6 +24,10 @@ from kvservice.structures import ExpiringHash
 FIELDS_MAX: Final = 250
 KEYS_MAX: Final = 50
 """Applying an entry at either limit takes about a millisecond."""
+HUGE_BYTES: Final = 16 * 1024 * 1024
+HUGE_FIELDS_MAX: Final = 50
+"""The limit for a hash that costs more. After a snapshot or a script has copied it, removing a field copies up to four
+parts of its indexes: with a million fields, 250 removals then take 18 ms."""
 PAUSE_MS: Final = 10
 """The shortest time between two entries, unless the first left expired fields behind."""
 AHEAD_MS: Final = 2000
@@ -74,13 +78,15 @@ class FieldExpiry:
     def _propose(self, database: Database, now_ms: int) -> None:
         earliest = database.expiring_hashes.range(0, KEYS_MAX)
         keys = [key for key, earliest_ms in earliest if earliest_ms <= now_ms]
-        counts = {key: cast("ExpiringHash", database.peek(key)).count_due(now_ms) for key in keys}
+        hashes = {key: cast("ExpiringHash", database.peek(key)) for key in keys}
+        counts = {key: fields.count_due(now_ms) for key, fields in hashes.items()}
+        limit = HUGE_FIELDS_MAX if any(fields.cost > HUGE_BYTES for fields in hashes.values()) else FIELDS_MAX
         # Small hashes come first, so that they need not wait until a large one is done.
         keys.sort(key=counts.__getitem__)
-        is_full = len(keys) == KEYS_MAX or sum(counts.values()) > FIELDS_MAX
+        is_full = len(keys) == KEYS_MAX or sum(counts.values()) > limit
         self._rests_until_ms = 0 if is_full else now_ms + PAUSE_MS
         self._is_in_flight, self._last_db = True, database.index
-        self._internal.ask(database.index, [[EXPIRE_FIELDS, b"%d" % FIELDS_MAX, *keys]], self._answered)
+        self._internal.ask(database.index, [[EXPIRE_FIELDS, b"%d" % limit, *keys]], self._answered)
 
     def _answered(self, replies: list[Reply]) -> None:
         self._is_in_flight = False

@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.commands.hashes.expired_fields import UNNAMED_MAX
 from kvservice.commands.internal.txn import VERSION
-from kvservice.dispatch.leader.expired_fields import FIELDS_MAX, KEYS_MAX, PAUSE_MS
+from kvservice.dispatch.leader.expired_fields import FIELDS_MAX, HUGE_BYTES, HUGE_FIELDS_MAX, KEYS_MAX, PAUSE_MS
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.structures import ExpiringHash, Hash
@@ -101,6 +101,15 @@ def test_no_entry_and_no_write_removes_more_than_its_limit(bench, hashes, fields
         assert fields_before - stored_fields(bench) <= FIELDS_MAX
         assert keys_before - db.key_count <= KEYS_MAX
     assert stored_fields(bench) == 1, "a backlog is worked off without pauses"
+
+
+def test_a_huge_hash_loses_fewer_fields_in_one_entry(bench):
+    run(bench, f"HSETEX h PX 5 {many(300)}", "HSET h large " + "x" * HUGE_BYTES)
+    bench.node.now_ms += 5
+    bench.fire_timers()
+    bench.turn()
+    bench.commit()
+    assert stored_fields(bench) == 301 - HUGE_FIELDS_MAX
 
 
 def test_small_hashes_and_other_databases_do_not_wait_for_a_large_hash(bench):
