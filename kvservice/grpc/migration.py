@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE
 from kvservice.commands.internal.transactions import composed
-from kvservice.errors import RequestError
+from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
@@ -26,6 +26,11 @@ from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, CommandSpec
 from redan.migration.v1 import migration_pb2 as pb
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
+
+MOVING: Final = frozenset({b"COPY", b"MOVE", b"RENAMENX"})
+"""These answer 0 and no error if their key is missing. Redis propagates them only if they succeeded."""
+MODULE_KEYS: Final = dict.fromkeys((b"JSON.MSET", b"TS.MADD"), slice(1, None, 3))
+"""The keys of the commands that Redan lacks, unless the first argument is the only one."""
 
 
 def migration_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
@@ -78,7 +83,7 @@ class MigrationService:
             raise InvalidField("commands", f"has {len(request.commands)} elements, allowed are 0..{PARTS_MAX}")
         if not request.request_id:
             raise InvalidField("request_id", "is required")
-        refusals: list[pb.Refusal] = []
+        failed: list[tuple[int, Args, str]] = []
         specs: set[CommandSpec] = set()
         placed: list[tuple[int, Args]] = []
         for command in request.commands:
@@ -87,7 +92,7 @@ class MigrationService:
                 check_database(database, self._backend.config)
                 specs.add(self._spec_for(args))
             except RequestError as error:
-                refusals.append(self._refusal(database, args, error.text))
+                failed.append((database, args, error.text))
                 continue
             if placed and database != placed[-1][0]:
                 placed.append((database, [b"SELECT", b"%d" % database]))
@@ -95,12 +100,13 @@ class MigrationService:
         if placed:
             whole = once(self._table, composed(b"", specs, [args for _, args in placed]).args, request.request_id)
             replies = list_of(await self._backend.one(context, placed[0][0], whole))
-            refusals += [
-                self._refusal(*place, reply.cause.text)
-                for place, reply in zip(placed, replies, strict=True)
-                if isinstance(reply, ErrorReply)
-            ]
-        return pb.ReplayResponse(refusals=refusals)
+            for (database, args), reply in zip(placed, replies, strict=True):
+                if isinstance(reply, ErrorReply):
+                    failed.append((database, args, reply.cause.text))
+                elif reply == 0 and args[0].upper() in MOVING:
+                    failed.append((database, args, "the key that it copies or moves was not imported"))
+        refusals = [refusal for command in failed for refusal in self._refusals(*command)]
+        return pb.ReplayResponse(refusals=refusals, failed=len(failed))
 
     def _spec_for(self, args: Args) -> CommandSpec:
         """Return the spec of a command that may be replayed. Raise RequestError otherwise."""
@@ -112,16 +118,28 @@ class MigrationService:
         spec = self._table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:
             raise RequestError("the command is about one node")
+        if spec.level_for(args) > self._backend.replica.machine.level:
+            raise RequestError(NewerVersionNeeded.default_text)
         return spec
 
-    def _refusal(self, database: int, args: Args, text: str) -> pb.Refusal:
+    def _refusals(self, database: int, args: Args, text: str) -> list[pb.Refusal]:
+        """Return a refusal for each key that a failed command would have changed."""
+        name = b"".join(args[:1])[:QUOTED_BYTES_MAX].upper()
+        reason = f"{name.decode('utf-8', 'replace')}: {text}".encode("utf-8", "replace").decode()
+        keys = self._changed_keys(args) or args[MODULE_KEYS.get(name, slice(1, 2))] or [b""]
+        database = _destination(name, args, database)
+        return [pb.Refusal(database=database, key=key, reason=reason) for key in dict.fromkeys(keys)]
+
+    def _changed_keys(self, args: Args) -> list[bytes]:
+        if not args or self._table.find(args[0]) is None:
+            return []
         try:
-            keys = self._table.spec_for(args).keys_of(args) if args and self._table.find(args[0]) else ()
+            spec = self._table.spec_for(args)
+            keys = list(spec.keys_of(args))
         except RequestError:
-            keys = ()
-        name = b"".join(args[:1])[:QUOTED_BYTES_MAX].upper().decode("utf-8", "replace")
-        reason = f"{name}: {text}".encode("utf-8", "replace").decode()
-        return pb.Refusal(database=database, key=b"".join(keys[:1] or args[1:2]), reason=reason)
+            return []
+        flags = spec.key_access or ("",)
+        return [key for at, key in enumerate(keys) if not flags[min(at, len(flags) - 1)].startswith("RO")]
 
     async def release_deadlines(
         self, request: pb.ReleaseDeadlinesRequest, context: CallContext
@@ -131,3 +149,10 @@ class MigrationService:
             raise InvalidField("slot", f"is {request.slot}, allowed are 0..{SLOTS - 1}")
         reply = await self._backend.one(context, request.database, [RELEASE, b"%d" % request.slot])
         return pb.ReleaseDeadlinesResponse(next_slot=integer_of(reply))
+
+
+def _destination(name: bytes, args: Args, selected: int) -> int:
+    """Return the database that a command writes to."""
+    # The only number among the options of COPY is that of DB.
+    options = {b"MOVE": args[2:], b"COPY": args[3:]}.get(name, [])
+    return next((int(word) for word in options if word.isdigit() and len(word) < 10), selected)

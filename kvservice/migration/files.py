@@ -2,7 +2,7 @@
 
 A file's format is detected from its content. An append-only file may begin with an RDB preamble.
 Guarantees: every pass sees the same bytes, even while Redis appends to a file or replaces it. Errors name the file and
-the cause.
+the cause. As in Redis, only the last file may end inside a command or transaction, which is then left out and listed.
 Reference: redis/src/aof.c, aofLoadManifestFromFile.
 """
 
@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 from kvservice.migration.buffer import READ_BYTES, Buffer
 from kvservice.migration.command_reader import CommandReader, Write
 from kvservice.migration.errors import MigrationError, TruncatedError
-from kvservice.migration.rdb_reader import HEADER_BYTES, Part, RdbReader, is_rdb
+from kvservice.migration.rdb_reader import HEADER_BYTES, Part, RdbReader, Refusal, is_rdb
 from kvservice.settings.written_text import read_written
 from persistence.snapshot_format import MAGIC as SNAPSHOT_MAGIC
 
@@ -54,29 +54,39 @@ class Files:
         """Yield the contents of all files, calling ``advance`` with the size of each read."""
         for file, size in self._files:
             try:
-                yield from _parts_of(file, size, advance)
+                yield from self._parts_of(file, size, advance)
             except MigrationError as error:
                 raise MigrationError(f"{file.name}: {error}") from None
 
+    def _parts_of(self, file: BinaryIO, size: int, advance: Callable[[int], None]) -> Iterator[Part | list[Write]]:
+        def read(bytes_max: int) -> bytes:
+            content = file.read(min(bytes_max, size - file.tell()))
+            advance(len(content))
+            return content
 
-def _parts_of(file: BinaryIO, size: int, advance: Callable[[int], None]) -> Iterator[Part | list[Write]]:
-    def read(bytes_max: int) -> bytes:
-        content = file.read(min(bytes_max, size - file.tell()))
-        advance(len(content))
-        return content
-
-    file.seek(0)
-    buffer = Buffer(read)
-    start = buffer.peek(HEADER_BYTES)
-    if is_rdb(buffer):
-        yield from RdbReader(buffer).parts()
-    elif start and not start.startswith((b"*", b"#TS:")):
-        known = (text for magic, text in OTHER_FORMATS.items() if start.startswith(magic))
-        raise MigrationError(next(known, "it is not an RDB file, an append-only file or a *.manifest"))
-    try:
-        yield from filter(None, CommandReader().transactions(buffer))
-    except TruncatedError as error:
-        raise MigrationError(f"{error}; `redis-check-aof --fix` cuts off an unfinished last write") from None
+        file.seek(0)
+        buffer = Buffer(read)
+        start = buffer.peek(HEADER_BYTES)
+        if is_rdb(buffer):
+            yield from RdbReader(buffer).parts()
+        elif start and not start.startswith((b"*", b"#TS:")):
+            known = (text for magic, text in OTHER_FORMATS.items() if start.startswith(magic))
+            raise MigrationError(next(known, "it is not an RDB file, an append-only file or a *.manifest"))
+        complete_bytes = buffer.offset
+        try:
+            for writes in CommandReader().transactions(buffer):
+                complete_bytes = buffer.offset
+                if writes:
+                    yield writes
+        except TruncatedError:
+            # An input without one complete command is more likely the wrong file.
+            if file is not self._files[-1][0] or not (complete_bytes or len(self._files) > 1):
+                raise
+            yield Refusal(
+                None,
+                os.fsencode(file.name),
+                f"its last {size - complete_bytes:,} bytes are an unfinished write, as after a crash or a partial copy",
+            )
 
 
 def _manifest_in(folder: Path) -> Path:

@@ -2,9 +2,9 @@
 
 Order: check the source → check or flush the cluster → load → release the held expiry times → print a summary. While
 commands are replayed, expiry times are held so that keys do not expire too early (commands/internal/importing).
-Guarantees: the cluster is not changed until the files have been read to their end, or the server has agreed to
-replicate. Commands are replayed only into an empty cluster, because one of them may be FLUSHALL. Held expiry times are
-released even if the import fails, provided the cluster responds.
+Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
+replayed only into an empty cluster, because one of them may be FLUSHALL. Held expiry times are released even if the
+import fails, provided the cluster responds.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from ssl import SSLError
+from tempfile import TemporaryFile
 from time import monotonic
 
 from kvservice.migration.display import Display
@@ -53,10 +54,17 @@ class Importer:
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
         self._check_cluster(replays=follows)
-        with _naming(source), closing(Replica(source, self.display)) as replica:
+        with _naming(source), closing(Replica(source, self.display)) as replica, ExitStack() as stack:
             replica.begin()
+            if self.flushes and any(self._content()):
+                parts = replica.checked_snapshot(stack.enter_context(TemporaryFile(prefix="redan-import-")))
+            else:
+                parts = replica.snapshot("copying")
             with self._loading(replays=follows) as loader:
-                replica.copy(loader)
+                for part in parts:
+                    loader.add(part)
+                loader.flush()
+                stack.close()
                 if follows:
                     _switch_on_signal(replica)
                     replica.follow(loader)
@@ -74,12 +82,16 @@ class Importer:
             if not (self.flushes and error.reason == "OUT_OF_MEMORY"):
                 raise
         if replays and not self.flushes:
-            keys, libraries = sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
+            keys, libraries = self._content()
             if keys or libraries:
                 raise MigrationError(
                     f"the cluster is not empty (keys: {keys:,}, libraries: {libraries}), and replayed commands could "
                     "change or remove what it has; --flush empties it first"
                 )
+
+    def _content(self) -> tuple[int, int]:
+        """Return how many keys and libraries the cluster has."""
+        return sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
 
     @contextmanager
     def _loading(self, *, replays: bool) -> Iterator[Loader]:

@@ -144,7 +144,7 @@ class Loader:
         name = b""
         with suppress(errors.RequestError):
             name = library_name(source)
-        refusals = self._run([Write(0, [b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replaces, source])])
+        refusals = self._run([Write(0, [b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replaces, source])]).refusals
         self.libraries += not refusals
         for refusal in refusals:
             self._refuse(Refusal(None, name, refusal.reason))
@@ -160,27 +160,33 @@ class Loader:
             self._write_bytes += sum(map(len, args))
 
     def _replay(self, writes: list[Write]) -> None:
-        refusals = self._run(writes)
-        self.commands += len(writes) - len(refusals)
-        for refusal in refusals:
+        response = self._run(writes)
+        self.commands += len(writes) - response.failed
+        for refusal in response.refusals:
             self._refuse(refusal)
 
-    def _run(self, writes: list[Write]) -> list[pb.Refusal]:
+    def _run(self, writes: list[Write]) -> pb.ReplayResponse:
         """Run commands and return those that failed. A batch refused as a whole is split in half and retried."""
         request = pb.ReplayRequest(request_id=uuid4().hex)
         for database, args in writes:
             request.commands.add(database=database, args=args)
         try:
-            return list(self._target.call("Replay", request).refusals)
+            response: pb.ReplayResponse = self._target.call("Replay", request)
         except RedanError as error:
             if error.reason == "REPLY_NOT_KEPT":
-                return []  # an earlier attempt has run the batch
+                return pb.ReplayResponse()  # an earlier attempt has run the batch
             reason = _reason_of(error)
+        else:
+            response.failed = response.failed or len(response.refusals)  # earlier versions do not count
+            return response
         if half := len(writes) // 2:
-            return self._run(writes[:half]) + self._run(writes[half:])
+            first, second = self._run(writes[:half]), self._run(writes[half:])
+            return pb.ReplayResponse(refusals=[*first.refusals, *second.refusals], failed=first.failed + second.failed)
         [(database, args)] = writes
         name = args[0].decode("utf-8", "replace")
-        return [pb.Refusal(database=database, key=b"".join(args[1:2]), reason=f"{name}: {reason}")]
+        keys = args[1::2] if args[0] in (b"MSET", b"MSETNX") else [b"".join(args[1:2])]
+        refusals = [pb.Refusal(database=database, key=key, reason=f"{name}: {reason}") for key in keys]
+        return pb.ReplayResponse(refusals=refusals, failed=1)
 
 
 def _reason_of(error: RedanError) -> str:

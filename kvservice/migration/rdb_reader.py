@@ -4,13 +4,13 @@ Values are not decoded here. A piece of a large collection is a record of the sa
 Guarantees: every key is yielded, as data or as a refusal. Corruption raises MigrationError, at the latest after the
 last key. Memory use does not depend on the size of the file or of a collection, except that a stream's consumer groups
 are read in one piece.
-Reference: rdb/file; rdb.h of Redis 7.4 and of Valkey 9.
+Reference: rdb/file; rdb.h of Redis 8.8 and of Valkey 9.1.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from kvservice.commands.generic.dump import crc64
@@ -32,7 +32,9 @@ HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
 VERSIONS_MAX: Final = {b"REDIS": 14, b"VALKEY": 80}
 """Redis 8.8 and Valkey 9."""
 CHECKSUM_SINCE: Final = 5
-MODULE, ZIPMAP = 7, 9
+MODULE, ZIPMAP, ARRAY = 7, 9, 28
+KEY_METADATA = SLOT_IMPORT = 0xF3
+"""One opcode with two meanings: the first in Redis, the second in Valkey."""
 
 
 class Keys(NamedTuple):
@@ -75,6 +77,8 @@ _IGNORED: Final[dict[int, Skip]] = {
     rdb.SIZES: sequence(skip_length, skip_length),
     rdb.SLOT_SIZES: sequence(skip_length, skip_length, skip_length),
 }
+_OPCODES: Final = frozenset({rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED})
+"""Those that are records of their own, and not part of a key."""
 _FIELD_DEADLINES: Final = "a hash whose fields expire (HEXPIRE), which Redan does not have"
 _UNSUPPORTED: Final[dict[tuple[bytes, int], tuple[Skip, str]]] = {
     (b"REDIS", ZIPMAP): (skip_string, "a hash in the format of Redis 2.4; save the file with a newer redis-server"),
@@ -83,6 +87,8 @@ _UNSUPPORTED: Final[dict[tuple[bytes, int], tuple[Skip, str]]] = {
     (b"VALKEY", 22): (counted(skip_string, skip_string, fixed(8)), _FIELD_DEADLINES),
 }
 _MODULE_FIELDS: Final[dict[int, Skip]] = {1: skip_length, 2: skip_length, 3: fixed(4), 4: fixed(8), 5: skip_string}
+_ARRAY_VALUES: Final[dict[int, Skip]] = {0: skip_string, 1: fixed(8), 2: fixed(8), 3: skip_string}
+"""By tag: a string, an integer, a float and a short string."""
 _MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
 
@@ -94,8 +100,10 @@ def is_rdb(buffer: Buffer) -> bool:
 class RdbReader:
     """Reads one RDB file, and leaves the buffer just after its last byte."""
 
-    def __init__(self, buffer: Buffer) -> None:
+    def __init__(self, buffer: Buffer, keep: Callable[[bytes], object] | None = None) -> None:
+        # keep: receives every byte of the file, in order.
         self._buffer = buffer
+        self._keep = keep
         self._checksum = 0
         self._database = 0
         self._server = b""
@@ -110,14 +118,19 @@ class RdbReader:
         except BadPayload:
             raise MigrationError(f"it is damaged: no valid record at byte {self._buffer.offset}") from None
         if version >= CHECKSUM_SINCE:
-            written = int.from_bytes(self._buffer.take(fixed(8)), "little")
-            if written not in (0, self._checksum):
+            computed = self._checksum
+            if int.from_bytes(self._take(fixed(8)), "little") not in (0, computed):
                 raise MigrationError("it is damaged: its checksum does not match its content")
 
     def _take(self, skip: Skip) -> bytes:
         taken = self._buffer.take(skip)
         self._checksum = crc64(taken, self._checksum)
+        if self._keep is not None:
+            self._keep(taken)
         return taken
+
+    def _next_byte(self) -> int:
+        return self._buffer.parse(lambda content, at: (byte_at(content, at), at))
 
     def _length(self) -> int:
         return length_at(self._take(skip_length), 0)[0]
@@ -143,8 +156,8 @@ class RdbReader:
             if count:
                 yield Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
                 continue
-            mark = buffer.parse(lambda content, at: (byte_at(content, at), at))
-            if mark not in (rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED):
+            mark = self._next_byte()
+            if mark not in _OPCODES and (self._server, mark) != (b"VALKEY", SLOT_IMPORT):
                 yield from self._key()
                 continue
             self._take(fixed(1))
@@ -165,13 +178,26 @@ class RdbReader:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and re.fullmatch(rb"\d{1,9}", value):
                 self.stream_database = int(value)
+        elif mark == SLOT_IMPORT:
+            job = self._string()
+            self._take(counted(skip_length, skip_length))
+            yield Refusal(None, job, "an unfinished slot migration; import the file of the slots' owner with --replace")
         else:
             self._take(_IGNORED[mark])
 
     def _key(self) -> Iterator[Part]:
         offset = self._buffer.offset
-        head = self._take(lambda content, at: rdb.head_at(content, at)[1])
-        (_expiry_ms, kind, key), _end = rdb.head_at(head, 0)
+        head = self._take(lambda content, at: rdb.expiry_at(content, at)[1])
+        kind = self._take(fixed(1))[0]
+        if has_metadata := (self._server, kind) == (b"REDIS", KEY_METADATA):
+            for _ in range(self._length()):
+                self._take(fixed(4))
+                self._module_fields()
+            kind = self._take(fixed(1))[0]
+        name = self._take(skip_string)
+        head, key = head + bytes((kind,)) + name, string_at(name, 0)[0]
+        if has_metadata:
+            yield Refusal(self._database, key, "what a module has attached to the key; Redan has no modules")
         if kind in rdb.ELEMENTS:
             yield from self._collection(head, kind, key)
         elif kind in rdb.VALUES:
@@ -179,6 +205,9 @@ class RdbReader:
             yield Keys(self._database, head + value, 1, len(head) + rdb.expanded_bytes(kind, value))
         elif kind == MODULE:
             yield Refusal(self._database, key, f"a value of the module type {self._module()}; Redan has no modules")
+        elif (self._server, kind) == (b"REDIS", ARRAY):
+            self._array()
+            yield Refusal(self._database, key, "an array (ARSET), which Redan does not have")
         elif (self._server, kind) in _UNSUPPORTED:
             skip, reason = _UNSUPPORTED[self._server, kind]
             self._take(skip)
@@ -211,12 +240,27 @@ class RdbReader:
     def _module(self) -> str:
         """Skip what a module has written; return the name of its type."""
         identifier = self._length()
-        while field := self._length():
-            if field not in _MODULE_FIELDS:
-                raise BadPayload
-            self._take(_MODULE_FIELDS[field])
+        self._module_fields()
         # A module type id is nine 6-bit letters followed by a 10-bit version.
         return "".join(_MODULE_LETTERS[identifier >> shift & 63] for shift in range(58, 9, -6))
+
+    def _module_fields(self) -> None:
+        while tag := self._length():
+            self._tagged(_MODULE_FIELDS, tag)
+
+    def _array(self) -> None:
+        """Skip an array: its count, an optional insert position, and for each element an index, a tag and a value."""
+        count = self._length()
+        if self._length():
+            self._length()
+        for _ in range(count):
+            self._length()
+            self._tagged(_ARRAY_VALUES, self._length())
+
+    def _tagged(self, skips: dict[int, Skip], tag: int) -> None:
+        if tag not in skips:
+            raise BadPayload
+        self._take(skips[tag])
 
 
 def _record(head: bytes, elements: list[bytes]) -> bytes:

@@ -5,23 +5,28 @@ show the same change count and the cluster has the stream up to the offset of th
 changes, so they do not delay it.
 
 Guarantees: the offset acknowledged to the source is durable in the cluster, so WAIT on the source can be trusted. After
-a broken connection, the stream resumes after the last complete transaction, or the import fails.
+a broken connection, the stream resumes after the last complete transaction, or the import fails. A FAILOVER of
+the source does not leave it waiting for the import to become its primary.
 Reference: redis/src/replication.c, syncWithMaster and slaveTryPartialResynchronization.
 """
 
 from __future__ import annotations
 
 import re
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from math import inf
+from tempfile import gettempdir
 from time import monotonic, sleep
-from typing import Final
+from typing import BinaryIO, Final
 
+from kvservice.migration.buffer import Buffer
 from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError, TruncatedError
 from kvservice.migration.loader import Loader
-from kvservice.migration.rdb_reader import RdbReader
+from kvservice.migration.rdb_reader import Part, RdbReader
 from kvservice.migration.source import Link, Source
 from kvservice.rdb.file import fixed
 
@@ -32,6 +37,8 @@ QUIET_SECONDS: Final = 1.0
 FULL_SYNC: Final = re.compile(r"FULLRESYNC (\w+) (\d+)")
 RDB_START: Final = re.compile(r"\$(?:(\d+)|EOF:(\w{40}))")
 """The RDB transfer starts with its length or, if it is diskless, with the marker that will end it."""
+REAL_REPLICA: Final = re.compile(r",port=[1-9]\d*,state=online")
+"""In INFO's line about a replica. An import announces no port."""
 
 
 class Replica:
@@ -50,7 +57,8 @@ class Replica:
         self._received_s = self._polled_s = 0.0
         self._changes: tuple[str | None, ...] = ()
         """The source's change count at the last INFO poll during the cutover."""
-        self._has_caught_up = self._has_warned = self._is_done = False
+        self._has_caught_up = self._has_warned = self._is_done = self._has_named_failover = False
+        self._has_real_replica = False
         self.is_switching = False
         """Set by the caller to request the cutover, possibly from a signal handler."""
 
@@ -67,6 +75,7 @@ class Replica:
             with closing(Link(self._source)) as link:
                 if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
                     raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
+        self._watch_failover(fields)
         self._display.say(f"waiting for the snapshot of {self._source}")
         answer = FULL_SYNC.match(self._psync("?", -1))
         if answer is None:
@@ -81,26 +90,51 @@ class Replica:
         self._link.socket.settimeout(SILENCE_SECONDS_MAX)
         return self._link.ask("PSYNC", replication_id, str(offset))
 
-    def copy(self, loader: Loader) -> None:
-        """Load the source's snapshot into the cluster."""
+    def snapshot(self, title: str, keep: Callable[[bytes], object] | None = None) -> Iterator[Part]:
+        """Yield the source's snapshot as it arrives, and pass its bytes to ``keep``."""
         buffer = self._link.buffer
         try:
             start = RDB_START.fullmatch(line := self._link.line())
             if start is None:
                 raise MigrationError(f"it sends no snapshot: {line}")
-            reader, shown = RdbReader(buffer), buffer.offset
-            with self._display.bar("copying", int(start[1]) if start[1] else None) as advance:
-                for part in reader.parts():
-                    loader.add(part)
-                    advance(buffer.offset - shown)
-                    shown = buffer.offset
-                loader.flush()
+            reader = RdbReader(buffer, keep)
+            yield from self._with_progress(reader, buffer, title, int(start[1]) if start[1] else None)
             buffer.take(fixed(len(start[2] or "")))
         except (TruncatedError, ConnectionResetError):
             raise MigrationError(
                 "it closed the connection during the copy; its log says why (client-output-buffer-limit?)"
             ) from None
         self._commands.database = reader.stream_database
+
+    def checked_snapshot(self, file: BinaryIO) -> Iterator[Part]:
+        """Read the whole snapshot into a file now, which validates it; return an iterator over that copy."""
+
+        def keep(content: bytes) -> None:
+            try:
+                file.write(content)
+            except OSError as error:
+                raise MigrationError(
+                    f"its snapshot cannot be kept in {gettempdir()}: {error.strerror}; TMPDIR names another directory"
+                ) from None
+
+        deque(self.snapshot("checking", keep), maxlen=0)
+        size_bytes = file.tell()
+        file.seek(0)
+        buffer = Buffer(file.read)
+        return self._with_progress(RdbReader(buffer), buffer, "copying", size_bytes)
+
+    def _with_progress(self, reader: RdbReader, buffer: Buffer, title: str, size_bytes: int | None) -> Iterator[Part]:
+        shown, sent_s = buffer.offset, monotonic()
+        with self._display.bar(title, size_bytes) as advance:
+            for part in reader.parts():
+                yield part
+                advance(buffer.offset - shown)
+                shown = buffer.offset
+                if buffer is not self._link.buffer and monotonic() - sent_s > QUIET_SECONDS:
+                    # The source has sent everything and drops a silent replica. An empty line acknowledges nothing.
+                    sent_s = monotonic()
+                    with suppress(OSError):
+                        self._link.socket.sendall(b"\n")
 
     def follow(self, loader: Loader) -> None:
         """Replay the source's writes. Return when the cutover has been requested and no write is left."""
@@ -125,7 +159,9 @@ class Replica:
             if self._is_done:
                 return b""
             try:
-                self._link.send("REPLCONF", "ACK", str(self._offset))
+                # FAILOVER promotes the first replica whose offset equals the source's. One byte more never does, and
+                # means the same to WAIT, because no command ends there.
+                self._link.send("REPLCONF", "ACK", str(self._offset + self._has_real_replica))
                 received = self._link.socket.recv(size)
             except OSError as error:
                 if not isinstance(error, TimeoutError) or monotonic() - self._received_s > SILENCE_SECONDS_MAX:
@@ -146,6 +182,7 @@ class Replica:
             return
         finally:
             self._polled_s = monotonic()
+        self._watch_failover(fields)
         if fields.get("master_replid") != self._replication_id:
             return  # the source has restarted or failed over, which also ends the connection
         source_offset = int(fields["master_repl_offset"])
@@ -160,6 +197,21 @@ class Replica:
             self._display.say("in sync; to switch, stop all writes to the source and press Ctrl-C (or send SIGTERM)")
         if is_switching:
             self._switch(fields, has_caught_up=has_caught_up)
+
+    def _watch_failover(self, fields: dict[str, str]) -> None:
+        """Abort a FAILOVER that has chosen the import: the source would refuse writes forever."""
+        self._has_real_replica = any(map(REAL_REPLICA.search, fields.values()))
+        if (fields.get("master_failover_state"), fields.get("master_port")) != ("failover-in-progress", "0"):
+            self._has_named_failover = False
+            return
+        try:
+            with closing(Link(self._source)) as link:
+                link.ask("FAILOVER", "ABORT")
+            self._display.say("FAILOVER on the source chose this import, which cannot be a primary; aborted it")
+        except (OSError, MigrationError):
+            if not self._has_named_failover:
+                self._display.say("FAILOVER on the source chose this import; it takes no writes until FAILOVER ABORT")
+            self._has_named_failover = True
 
     def _switch(self, fields: dict[str, str], *, has_caught_up: bool) -> None:
         if fields.get("master_link_status") == "down":

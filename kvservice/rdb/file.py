@@ -33,6 +33,13 @@ _compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
     """Return the expiry time, type and name of the key at a position, and where its value starts."""
+    expiry_ms, at = expiry_at(content, at)
+    name, end = string_at(content, at + 1)
+    return (expiry_ms, content[at], name), end
+
+
+def expiry_at(content: bytes, at: int) -> tuple[int | None, int]:
+    """Read the opcodes before a key; return its expiry time, and the position of the byte after them."""
     expiry_ms = None
     while (opcode := byte_at(content, at)) in (EXPIRY_MS, EXPIRY_S, IDLE, FREQUENCY):
         at += 1
@@ -44,8 +51,7 @@ def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int
             width, unit_ms = (8, 1) if opcode == EXPIRY_MS else (4, 1000)
             expiry_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
             at += width
-    name, at = string_at(content, at + 1)
-    return (expiry_ms, opcode, name), at
+    return expiry_ms, at
 
 
 def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max: int) -> tuple[list[Key], list[Key]]:

@@ -150,8 +150,8 @@ WRONG_FILES = {
     "RDB version 99, which is newer": b"REDIS0099" + RDB[9:],
     'the key "k" at byte 9 has the unknown type 60': b"REDIS0012\x3c\x01k",
     "not an RDB file, an append-only file": b"# redis.conf\nport 6379\n",
-    "redis-check-aof": logged("SET a 1; SET b 2")[:-3],
-    "MULTI has no EXEC": logged("SET a 1; MULTI; SET b 2"),
+    "ends inside a record": logged("SET a 1")[:-3],
+    "MULTI has no EXEC": logged("MULTI; SET b 2"),
     "no valid command at byte 27": logged("SET a 1") + b"rubbish\r\n",
 }
 
@@ -163,6 +163,50 @@ def test_a_wrong_file_is_named_with_its_cause_and_changes_nothing(node: Node, tm
     ended = node.redan("import", tmp_path / "file", "--flush")
     assert cause in ended.said.partition(f"redan: {tmp_path}/file: ")[2]
     assert (ended.code, node("KEYS *")) == (1, ["mine"])
+
+
+@pytest.mark.parametrize("tail", [logged("SET b 2")[:-3], logged("MULTI; SET b 2"), b"*", b"#TS:17"])
+def test_an_unfinished_write_is_left_out_only_at_the_end_of_the_last_file(
+    node: Node, tmp_path: Path, tail: bytes
+) -> None:
+    (tmp_path / "1.aof").write_bytes(logged("SET a 1") + tail)
+    (tmp_path / "2.aof").write_bytes(logged("SET c 3"))
+    (tmp_path / "a.manifest").write_text("file 1.aof seq 1 type i\nfile 2.aof seq 2 type i startoffset 0\n")
+    ended = node.redan("import", tmp_path / "1.aof")
+    assert (ended.code, f"its last {len(tail)} bytes are an unfinished write" in ended.listed) == (4, True), ended
+    assert node("KEYS *") == ["a"]
+    ended = node.redan("import", tmp_path, "--flush")
+    assert (ended.code, "1.aof: it is truncated" in ended.said, node("KEYS *")) == (1, True, ["a"])
+
+
+def test_all_keys_that_a_failed_command_would_have_changed_are_listed(node: Node, tmp_path: Path) -> None:
+    commands = f"""ARSET array 0 x; COPY array copy REPLACE DB 2; RENAME array renamed; MOVE renamed 3; SET text 1;
+        JSON.MSET one $ 1 two $ 2; MSET short 1 long {"v" * 300_000}; ZUNIONSTORE union 1 text"""
+    (tmp_path / "a.aof").write_bytes(logged(commands))
+    ended = node.redan("import", tmp_path / "a.aof")
+    assert {line.split(":")[0].replace('"', "") for line in ended.listed.splitlines()} == {
+        *(f"db0 {key}" for key in ("array", "renamed", "one", "two", "short", "long", "union")),
+        *("db2 copy", "db3 renamed"),
+    }
+    assert "commands: 1," in ended.said
+
+
+@pytest.mark.parametrize(
+    ("header", "record", "listed"),
+    [
+        (b"REDIS0014", b"\x1c\x01k\x02\x01\x00\x00\x03\x01x\x01\x02" + bytes(8), 'db0 "k": an array'),
+        (b"REDIS0014", b"\x07\x01k\x81" + bytes(8) + b"\x02\x05\x05\x01x\x00", 'db0 "k": a value of the module'),
+        (b"REDIS0014", b"\xfc" + b"\x01" * 8 + b"\xf3\x01meta\x02\x05\x00", 'db0 "last": what a module'),
+        (b"VALKEY080", b"\xf3\x03job\x01\x00\x05", '"job": an unfinished slot migration'),
+    ],
+    ids=["array", "module", "metadata", "slots"],
+)
+def test_a_record_that_redan_lacks_is_listed_and_the_next_key_is_imported(
+    node: Node, tmp_path: Path, header: bytes, record: bytes, listed: str
+) -> None:
+    (tmp_path / "dump.rdb").write_bytes(header + record + b"\x00\x04last\x01v\xff" + bytes(8))
+    ended = node.redan("import", tmp_path / "dump.rdb")
+    assert (ended.code, ended.listed.startswith(listed), node("KEYS *")) == (4, True, ["last"]), ended
 
 
 def test_a_manifest_may_be_edited_but_names_only_files_beside_it(node: Node, tmp_path: Path) -> None:

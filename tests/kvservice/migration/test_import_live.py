@@ -151,6 +151,46 @@ def test_a_gap_in_the_stream_fails_the_import(node: Node, source: Server, tmp_pa
     assert 8000 < node("TTL session") <= 9000
 
 
+def test_flush_waits_until_the_whole_snapshot_has_been_read(
+    node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source("MSET a 1 b 2")
+    node("SET mine 1")
+    with monkeypatch.context() as patch:
+        patch.setattr("kvservice.migration.rdb_reader.crc64", lambda *_: 1)  # the last check of all fails
+        ended = node.redan("import", source.url, "--flush", "--no-follow")
+    assert (ended.code, "checksum" in ended.said, "incomplete" in ended.said) == (1, True, False), ended
+    assert node("KEYS *") == ["mine"]
+    with Following(tmp_path, node, source.url, "--flush") as following:
+        following.until_it_says("in sync")
+        source("INCR a")
+        assert source("WAIT 1 50000") == 1
+        assert node.content() == source.content()
+
+
+def test_a_failover_of_the_source_never_waits_for_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        source("FAILOVER")
+        following.until_it_says("aborted it")
+        source("INCR counter")
+        until(lambda: node("GET counter") == "1")
+
+        with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
+
+            def is_one_byte_ahead() -> bool:
+                info = source("INFO replication")
+                [offset] = re.findall(r"master_repl_offset:(\d+)", info)
+                return f"port=0,state=online,offset={int(offset) + 1}," in info
+
+            until(is_one_byte_ahead)
+            source("FAILOVER")
+            until(lambda: "role:master" in replica("INFO replication"))
+            replica("INCR counter")
+            until(lambda: node("GET counter") == "2")
+        assert following.said.count("aborted it") == 1
+
+
 @pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) -> None:
     signer, [port] = authority(tmp_path, "ca"), free_ports(1)

@@ -82,10 +82,12 @@ class ReplayRequest(_message.Message):
     def __init__(self, commands: _Optional[_Iterable[_Union[ReplayedCommand, _Mapping]]] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class ReplayResponse(_message.Message):
-    __slots__ = ("refusals",)
+    __slots__ = ("refusals", "failed")
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
     refusals: _containers.RepeatedCompositeFieldContainer[Refusal]
-    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ...) -> None: ...
+    failed: int
+    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., failed: _Optional[int] = ...) -> None: ...
 
 class ReleaseDeadlinesRequest(_message.Message):
     __slots__ = ("database", "slot")
