@@ -11,6 +11,7 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -118,27 +119,62 @@ def import_(
         raise typer.Exit(EXIT_PARTIAL)
 
 
-@app.command(epilog=examples("redan export --rdb dump.rdb", "redan export --rdb dump.rdb --force --endpoint db1:7400"))
+class ForServer(StrEnum):
+    """The values of --for."""
+
+    REDIS = "redis"
+    VALKEY = "valkey"
+
+
+@app.command(
+    epilog=examples(
+        "redan export --rdb dump.rdb",
+        "redan export --rdb dump.rdb --for valkey --force --endpoint db1:7400",
+        "redan export --aof appendonly.aof",
+    )
+)
 @connects
 def export(
     connection: Connection,
-    rdb: Annotated[Path, typer.Option("--rdb", metavar="FILE", help="The file to write.", show_default=False)],
+    rdb: Annotated[
+        Path | None, typer.Option("--rdb", metavar="FILE", help="The RDB file to write.", show_default=False)
+    ] = None,
+    aof: Annotated[
+        Path | None,
+        typer.Option("--aof", metavar="FILE", help="Write an append-only file instead.", show_default=False),
+    ] = None,
+    server: Annotated[
+        ForServer | None,
+        typer.Option("--for", help="The server for an RDB file with data newer than Redis 7.2.", show_default=False),
+    ] = None,
     force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
     timeout: Timeout = 30.0,
 ) -> None:
-    """Write a point-in-time copy of all keys and functions to an RDB file that Redis 7 or Valkey can load."""
-    if str(rdb) == "-" or os.path.islink(rdb) or (os.path.exists(rdb) and not os.path.isfile(rdb)):
-        refuse(f"{rdb} is not a regular file; name one, such as dump.rdb")
-    if os.path.exists(rdb) and not force:
-        refuse(f"{rdb} exists; --force overwrites it")
-    if not (os.path.isdir(rdb.parent) and os.access(rdb.parent, os.W_OK)):
-        refuse(f"{rdb.parent} is not a directory that you may write to")
+    """Write a point-in-time copy of all keys and functions to a file that Redis or Valkey can load.
+
+    If hash fields expire, an RDB file is for Redis unless you pass --for valkey. Both load an append-only file.
+    """
+    path = rdb or aof
+    if path is None or (aof and (rdb or server)):
+        refuse("name one file: --rdb FILE, optionally with --for, or --aof FILE")
+    if str(path) == "-" or os.path.islink(path) or (os.path.exists(path) and not os.path.isfile(path)):
+        refuse(f"{path} is not a regular file; name one, such as dump.rdb")
+    if aof and path.suffix == ".rdb":
+        refuse(f"{path} would be loaded as an RDB file, without the deadlines of hash fields; name it appendonly.aof")
+    if os.path.exists(path) and not force:
+        refuse(f"{path} exists; --force overwrites it")
+    if not (os.path.isdir(path.parent) and os.access(path.parent, os.W_OK)):
+        refuse(f"{path.parent} is not a directory that you may write to")
     from kvservice.backup.source import Sources
     from kvservice.migration import exporter
+    from kvservice.migration.rdb_writer import Format
 
+    chosen = Format.AOF if aof else Format.RDB if server is None else Format[server.name]
     sources = Sources(connection.endpoints, connection.aio_channel, connection.metadata, timeout)
     with _running(connection) as display:
-        exporter.export(sources, rdb, display)
+        listed = exporter.export(sources, path, chosen, display)
+    if listed:
+        raise typer.Exit(EXIT_PARTIAL)
 
 
 def _target(connection: Connection, timeout: float) -> Target:

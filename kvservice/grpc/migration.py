@@ -55,7 +55,8 @@ class MigrationService:
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
         expired, refusals = await self._store(request, context, KEYS, 0, request.records)
-        return pb.ImportKeysResponse(expired=expired, refusals=refusals)
+        level = self._backend.replica.machine.level
+        return pb.ImportKeysResponse(expired=expired, refusals=refusals, feature_level=level)
 
     async def import_piece(self, request: pb.ImportPieceRequest, context: CallContext) -> pb.ImportPieceResponse:
         """REDAN.IMPORT.PIECE."""
@@ -100,11 +101,11 @@ class MigrationService:
         if placed:
             whole = once(self._table, composed(b"", specs, [args for _, args in placed]).args, request.request_id)
             replies = list_of(await self._backend.one(context, placed[0][0], whole))
-            for (database, args), reply in zip(placed, replies, strict=True):
+            for place, reply in zip(placed, replies, strict=True):
                 if isinstance(reply, ErrorReply):
-                    failed.append((database, args, reply.cause.text))
-                elif reply == 0 and args[0].upper() in MOVING:
-                    failed.append((database, args, "the key that it copies or moves was not imported"))
+                    failed.append((*place, reply.cause.text))
+                elif reply == 0 and place[1][0].upper() in MOVING:
+                    failed.append((*place, "the key that it copies or moves was not imported"))
         refusals = [refusal for command in failed for refusal in self._refusals(*command)]
         return pb.ReplayResponse(refusals=refusals, failed=len(failed))
 

@@ -16,20 +16,27 @@ from typing import Any, Final
 from uuid import uuid4
 
 from kvservice import errors
+from kvservice.commands.generic.dump import payload_of
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.keyspace.slots import SLOTS
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
 from kvservice.migration.rewriting import rewritten
 from kvservice.migration.target import Target
-from kvservice.rdb.file import keys_in
+from kvservice.rdb.file import FUNCTIONS, head_at, keys_in
+from kvservice.rdb.strings import encoded_string
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
+from replication.feature_level import CORRECTED_LEVEL
 
 IN_FLIGHT_MAX: Final = 3
 """One batch is being applied, one is being written to disk, and one is on the network."""
 BATCH_COMMANDS: Final = 1000
 """About 20 ms of a node's time."""
+NOT_UPGRADED: Final = (
+    "its format is newer than Redis 7.2 (a stream, or a hash with field expiry); upgrade every member of the cluster "
+    "and import it again"
+)
 
 
 class Loader:
@@ -38,6 +45,7 @@ class Loader:
     def __init__(
         self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, holds_deadlines: bool
     ) -> None:
+        self._is_upgraded = target.call("ImportKeys", pb.ImportKeysRequest()).feature_level >= CORRECTED_LEVEL
         self._target = target
         self._report = report
         self._replaces = replaces
@@ -54,6 +62,11 @@ class Loader:
     def add(self, part: Part | list[Write]) -> None:
         """Send a part of an RDB file or a transaction, now or with a later batch."""
         match part:
+            case Keys(is_newer=True) if not self._is_upgraded:
+                self._refuse(Refusal(part.database, head_at(part.records, 0)[0][2], NOT_UPGRADED))
+            case Piece(is_newer=True) if not self._is_upgraded:
+                if part.is_first:
+                    self._refuse(Refusal(part.database, part.key, NOT_UPGRADED))
             case Keys():
                 self._add_keys(part)
             case Piece():
@@ -144,7 +157,10 @@ class Loader:
         name = b""
         with suppress(errors.RequestError):
             name = library_name(source)
-        refusals = self._run([Write(0, [b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replaces, source])]).refusals
+        # Unlike LOAD, RESTORE takes every library that an earlier version has accepted.
+        payload = payload_of(bytes((FUNCTIONS,)) + encoded_string(source))
+        policy = b"REPLACE" if self._replaces else b"APPEND"
+        refusals = self._run([Write(0, [b"FUNCTION", b"RESTORE", payload, policy])]).refusals
         self.libraries += not refusals
         for refusal in refusals:
             self._refuse(Refusal(None, name, refusal.reason))
@@ -156,7 +172,7 @@ class Loader:
             self.flush()
         now_ms = time_ns() // 1_000_000
         for database, args in writes:
-            self._writes.append(Write(database, rewritten(args, now_ms)))
+            self._writes += [Write(database, each) for each in rewritten(args, now_ms, is_upgraded=self._is_upgraded)]
             self._write_bytes += sum(map(len, args))
 
     def _replay(self, writes: list[Write]) -> None:
@@ -198,7 +214,7 @@ def _reason_of(error: RedanError) -> str:
 
 
 def release_deadlines(target: Target) -> None:
-    """Restore the real expiry time of every held key (commands/internal/importing). Raise RedanError."""
+    """Restore the real expiry time of every held key and field. Raise RedanError."""
     for database, keys in enumerate(target.key_counts()):
         slot = 0
         while keys and slot < SLOTS:

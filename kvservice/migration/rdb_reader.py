@@ -19,6 +19,8 @@ from kvservice.migration.errors import MigrationError
 from kvservice.rdb import file as rdb
 from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip_string
 from kvservice.rdb.strings import BadPayload, byte_at, encoded_length, length_at, string_at
+from kvservice.rdb.values import ARRAY, MODULE, ZIPMAP
+from kvservice.rdb.versions import NEWER_TYPES, REDIS_8_8, VALKEY_9, own_type
 
 BATCH_BYTES: Final = 256 * 1024
 """Measured uncompressed, because this many compressed bytes can hold ten million list elements."""
@@ -29,10 +31,8 @@ PIECE_BYTES: Final = 128 * 1024
 
 HEADER_BYTES: Final = 9
 HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
-VERSIONS_MAX: Final = {b"REDIS": 14, b"VALKEY": 80}
-"""Redis 8.8 and Valkey 9."""
+VERSIONS_MAX: Final = {b"REDIS": REDIS_8_8, b"VALKEY": VALKEY_9}
 CHECKSUM_SINCE: Final = 5
-MODULE, ZIPMAP, ARRAY = 7, 9, 28
 KEY_METADATA = SLOT_IMPORT = 0xF3
 """One opcode with two meanings: the first in Redis, the second in Valkey."""
 
@@ -44,6 +44,8 @@ class Keys(NamedTuple):
     records: bytes
     key_count: int
     expanded_bytes: int
+    is_newer: bool = False
+    """Whether it is a single key of a type that needs feature level 3."""
 
 
 class Piece(NamedTuple):
@@ -54,6 +56,7 @@ class Piece(NamedTuple):
     record: bytes
     is_first: bool
     is_last: bool
+    is_newer: bool
 
 
 class Library(NamedTuple):
@@ -79,13 +82,6 @@ _IGNORED: Final[dict[int, Skip]] = {
 }
 _OPCODES: Final = frozenset({rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED})
 """Those that are records of their own, and not part of a key."""
-_FIELD_DEADLINES: Final = "a hash whose fields expire (HEXPIRE), which Redan does not have"
-_UNSUPPORTED: Final[dict[tuple[bytes, int], tuple[Skip, str]]] = {
-    (b"REDIS", ZIPMAP): (skip_string, "a hash in the format of Redis 2.4; save the file with a newer redis-server"),
-    (b"REDIS", 24): (sequence(fixed(8), counted(skip_length, skip_string, skip_string)), _FIELD_DEADLINES),
-    (b"REDIS", 25): (sequence(fixed(8), skip_string), _FIELD_DEADLINES),
-    (b"VALKEY", 22): (counted(skip_string, skip_string, fixed(8)), _FIELD_DEADLINES),
-}
 _MODULE_FIELDS: Final[dict[int, Skip]] = {1: skip_length, 2: skip_length, 3: fixed(4), 4: fixed(8), 5: skip_string}
 _ARRAY_VALUES: Final[dict[int, Skip]] = {0: skip_string, 1: fixed(8), 2: fixed(8), 3: skip_string}
 """By tag: a string, an integer, a float and a short string."""
@@ -107,17 +103,18 @@ class RdbReader:
         self._checksum = 0
         self._database = 0
         self._server = b""
+        self._version = 0
         self.stream_database = 0
         """The database selected at the start of the replication stream. A source that is a replica sends no SELECT."""
 
     def parts(self) -> Iterator[Part]:
         """Yield what the file holds. Raise MigrationError."""
         try:
-            version = self._header()
+            self._header()
             yield from self._records()
         except BadPayload:
             raise MigrationError(f"it is damaged: no valid record at byte {self._buffer.offset}") from None
-        if version >= CHECKSUM_SINCE:
+        if self._version >= CHECKSUM_SINCE:
             computed = self._checksum
             if int.from_bytes(self._take(fixed(8)), "little") not in (0, computed):
                 raise MigrationError("it is damaged: its checksum does not match its content")
@@ -138,7 +135,7 @@ class RdbReader:
     def _string(self) -> bytes:
         return string_at(self._take(skip_string), 0)[0]
 
-    def _header(self) -> int:
+    def _header(self) -> None:
         header = HEADER.fullmatch(self._take(fixed(HEADER_BYTES)))
         if header is None or not int(header[2]):
             raise MigrationError("it is not an RDB file: its header has no version")
@@ -147,7 +144,7 @@ class RdbReader:
             raise MigrationError(
                 f"it has RDB version {version}, which is newer than Redan reads (up to {VERSIONS_MAX[self._server]})"
             )
-        return version
+        self._version = version
 
     def _records(self) -> Iterator[Part]:
         buffer = self._buffer
@@ -194,6 +191,7 @@ class RdbReader:
                 self._take(fixed(4))
                 self._module_fields()
             kind = self._take(fixed(1))[0]
+        written_kind, kind = kind, own_type(kind, self._version)
         name = self._take(skip_string)
         head, key = head + bytes((kind,)) + name, string_at(name, 0)[0]
         if has_metadata:
@@ -202,30 +200,33 @@ class RdbReader:
             yield from self._collection(head, kind, key)
         elif kind in rdb.VALUES:
             value = self._take(rdb.VALUES[kind])
-            yield Keys(self._database, head + value, 1, len(head) + rdb.expanded_bytes(kind, value))
+            yield Keys(
+                self._database, head + value, 1, len(head) + rdb.expanded_bytes(kind, value), kind in NEWER_TYPES
+            )
         elif kind == MODULE:
             yield Refusal(self._database, key, f"a value of the module type {self._module()}; Redan has no modules")
-        elif (self._server, kind) == (b"REDIS", ARRAY):
+        elif kind == ARRAY:
             self._array()
             yield Refusal(self._database, key, "an array (ARSET), which Redan does not have")
-        elif (self._server, kind) in _UNSUPPORTED:
-            skip, reason = _UNSUPPORTED[self._server, kind]
-            self._take(skip)
-            yield Refusal(self._database, key, reason)
+        elif kind == ZIPMAP:
+            self._take(skip_string)
+            yield Refusal(self._database, key, "a hash in the format of Redis 2.4; save the file with a newer server")
         else:
             raise MigrationError(
                 f"it is damaged or newer than Redan reads: the key {shown(key[:100])} at byte {offset} has the unknown "
-                f"type {kind}"
+                f"type {written_kind}"
             )
 
     def _collection(self, head: bytes, kind: int, key: bytes) -> Iterator[Part]:
         elements: list[bytes] = []
-        size, is_first = 0, True
+        size, is_first, is_newer = 0, True, kind in NEWER_TYPES
+        if kind in rdb.PREFIXES:
+            head += self._take(rdb.PREFIXES[kind])
         for _ in range(self._length()):
             element = self._take(rdb.ELEMENTS[kind])
             element_bytes = rdb.expanded_bytes(kind, element)
             if elements and size + element_bytes > PIECE_BYTES:
-                yield Piece(self._database, key, _record(head, elements), is_first, is_last=False)
+                yield Piece(self._database, key, _record(head, elements), is_first, is_last=False, is_newer=is_newer)
                 elements, size, is_first = [], 0, False
             elements.append(element)
             size += element_bytes
@@ -233,9 +234,9 @@ class RdbReader:
         if kind in rdb.STREAM_STATES:
             record += self._take(rdb.STREAM_STATES[kind])
         if is_first:
-            yield Keys(self._database, record, 1, max(size, len(record)))
+            yield Keys(self._database, record, 1, max(size, len(record)), is_newer)
         else:
-            yield Piece(self._database, key, record, is_first=False, is_last=True)
+            yield Piece(self._database, key, record, is_first=False, is_last=True, is_newer=is_newer)
 
     def _module(self) -> str:
         """Skip what a module has written; return the name of its type."""

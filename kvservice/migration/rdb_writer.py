@@ -1,44 +1,87 @@
-"""Converts snapshot chunks (state_machine/snapshot) to an RDB file of version 10, which Redis 7.0 and later load.
+"""Converts snapshot chunks (state_machine/snapshot) to a file that Redis or Valkey loads.
 
+An RDB file has version 10, which Redis 7.0 and every later server load, unless the data needs a newer one. No version
+has deadlines of hash fields for both Redis and Valkey (rdb/expiring_hashes). An append-only file has: it is an RDB file
+of version 10 that is followed by HPEXPIREAT commands.
 A snapshot is ordered by slot, so the file may select the same database many times, which Redis accepts.
-Guarantees: the file has the function libraries and the keys that were unexpired at the snapshot's time. Memory use is
-one chunk plus the largest collection, whose length must be written before its elements.
+
+Guarantees: the file has the function libraries, and the keys and fields that were unexpired at the snapshot's time,
+each with its deadline. A stream that loses anything is reported. Memory use is one chunk plus the largest collection,
+whose length must be written before its elements.
+Leaves to the caller: writing ``header`` again at the end, because the version is known only then.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
-from kvservice.commands.generic.dump import VERSION_WRITTEN, crc64
-from kvservice.commands.internal.importing import released
+from kvservice.commands.generic.dump import CRC_64, crc64
+from kvservice.commands.internal.held_deadlines import held_ranks, release_fields, released
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import STRING_TYPES, text_of
+from kvservice.migration.rdb_reader import Refusal
+from kvservice.protocol.encoding import encode_command
 from kvservice.rdb import file as rdb
 from kvservice.rdb.collections import body_pieces
+from kvservice.rdb.expiring_hashes import PIECE, valkey_pieces
+from kvservice.rdb.streams import needs_redis_8, stream_pieces
 from kvservice.rdb.strings import encoded_length, encoded_strings
 from kvservice.rdb.values import STRING
+from kvservice.rdb.versions import REDIS_7_0, VALKEY_9, version_for
 from kvservice.state_machine.snapshot import parts_and_records_of
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
+from kvservice.structures import Collection, ExpiringHash, Stream
 
 _LIMITS: Final = ClusterSettings().thresholds
+STREAM_LOSS: Final = (
+    "exported without its idempotent ids, and with entries released by XNACK under a consumer without a name; "
+    "--rdb with --for redis keeps both"
+)
+
+
+class Format(Enum):
+    """How the data that is newer than Redis 7.2 is written."""
+
+    RDB = auto()
+    """Deadlines of fields as in Redis, and streams as all servers have them."""
+    REDIS = auto()
+    """Streams too as in Redis 8.8, where they need it."""
+    VALKEY = auto()
+    AOF = auto()
 
 
 class RdbWriter:
-    """Produces the bytes of one RDB file."""
+    """Produces the bytes of one file."""
 
-    def __init__(self, stamp_ms: int) -> None:
+    def __init__(
+        self, stamp_ms: int, chosen: Format, append: Callable[[bytes], object], report: Callable[[Refusal], None]
+    ) -> None:
+        # append: receives the commands that follow the RDB part of an append-only file.
+        self._format = chosen
+        self._append = append
+        self._report = report
         self._pending: list[bytes] = []
         self._write = self._pending.append
         self.stamp_ms = stamp_ms
-        self._checksum = 0
+        self.version = REDIS_7_0
+        self._checksum = self._size_bytes = 0
+        """Of what follows the header."""
         self._database: int | None = None
         self._last: tuple[int, bytes, int | None, Any] | None = None
         """(database, key, expiry time, value) of the last key, held back because more pieces of it may follow."""
-        self.keys = self.libraries = 0
-        self._write(b"REDIS%04d%c" % (VERSION_WRITTEN, rdb.AUXILIARY))
-        self._write(encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)]))
+        self.keys = self.libraries = self.reported = 0
+        self._write(b"%c%b" % (rdb.AUXILIARY, encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)])))
+
+    @property
+    def header(self) -> bytes:
+        """The first bytes of the file, which always have the same length."""
+        return (b"VALKEY%03d" if self.version == VALKEY_9 else b"REDIS%04d") % self.version
 
     def convert(self, chunk: bytes) -> bytes:
         """Take the next chunk; return the next bytes of the file."""
@@ -66,7 +109,9 @@ class RdbWriter:
         if self._last is not None:
             self._write_key(*self._last)
         self._write(b"%c" % rdb.END)
-        return self._take() + self._checksum.to_bytes(8, "little")
+        content = self._take()
+        checksum: int = CRC_64.combine(crc64(self.header), self._checksum, self._size_bytes)
+        return content + checksum.to_bytes(8, "little")
 
     def _write_key(self, database: int, key: bytes, expiry_ms: int | None, value: Any) -> None:
         head = b"" if database == self._database else b"%c%b" % (rdb.DATABASE, encoded_length(database))
@@ -75,20 +120,49 @@ class RdbWriter:
             if expiry_ms <= self.stamp_ms:
                 return
             head += b"%c%b" % (rdb.EXPIRY_MS, expiry_ms.to_bytes(8, "little"))
+        if type(value) is ExpiringHash:
+            release_fields(value, held_ranks(value))
+            value.remove_due(self.stamp_ms, len(value))
+            if not len(value):
+                return
         self._database = database
         self.keys += 1
         if type(value) in STRING_TYPES:
             self._write(b"%b%c%b" % (head, STRING, encoded_strings([key, text_of(value)])))
             return
-        pieces = filter(None, body_pieces(value, _LIMITS))
+        pieces = filter(None, self._pieces(database, key, value))
         first = next(pieces)
+        self.version = max(self.version, version_for(first[0]))
         # In an RDB record, the key goes between the type byte and the value.
         self._write(head + first[:1] + encoded_strings([key]) + first[1:])
         for piece in pieces:
             self._write(piece)
 
+    def _pieces(self, database: int, key: bytes, value: Collection) -> Iterator[bytes]:
+        if isinstance(value, Stream) and self._format is not Format.REDIS and needs_redis_8(value):
+            self.reported += 1
+            self._report(Refusal(database, key, STREAM_LOSS))
+            return stream_pieces(value, portable=True)
+        if isinstance(value, ExpiringHash) and value.earliest_ms is not None:
+            if self._format is Format.VALKEY:
+                self.version = VALKEY_9
+                return valkey_pieces(value)
+            if self._format is Format.AOF:
+                self._append_deadlines(database, key, value)
+                value = value.fields
+        return body_pieces(value, _LIMITS)
+
+    def _append_deadlines(self, database: int, key: bytes, value: ExpiringHash) -> None:
+        self._append(encode_command([b"SELECT", b"%d" % database]))
+        for first in range(0, len(value.deadlines), PIECE):
+            for deadline_ms, items in groupby(value.deadlines.range(first, PIECE), key=itemgetter(1)):
+                names = [name for name, _deadline_ms in items]
+                fields = [b"FIELDS", b"%d" % len(names), *names]
+                self._append(encode_command([b"HPEXPIREAT", key, b"%d" % deadline_ms, *fields]))
+
     def _take(self) -> bytes:
         content = b"".join(self._pending)
         self._pending.clear()
         self._checksum = crc64(content, self._checksum)
+        self._size_bytes += len(content)
         return content

@@ -1,8 +1,9 @@
 """Rewrites commands from a Redis AOF or replication stream for replay on Redan.
 
-Every expiry time becomes absolute and held (commands/internal/importing). Redis propagates a command only if it changed
-something, so conditions on the old expiry time or value are dropped. Redis 6 replicates relative times, which count
-from their arrival here, as on its own replicas.
+Every expiry time becomes absolute and held (commands/internal/held_deadlines). Redis propagates a command only if it
+changed something, so conditions on the old expiry time or value are dropped. Redis 6 replicates relative times, which
+count from their arrival here, as on its own replicas. A newer command becomes commands of Redis 7.2 where those do the
+same, so that a cluster below feature level 3 takes it too.
 Guarantees: a malformed command is left unchanged, so the cluster refuses it with its usual error.
 """
 
@@ -11,68 +12,207 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.commands.generic.dump import FOOTER_BYTES, payload_of
-from kvservice.commands.internal.importing import held
+from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored
+from kvservice.commands.internal.held_deadlines import held, held_field, hold_fields
+from kvservice.commands.streams.producers import content_id
+from kvservice.errors import RequestError
+from kvservice.keyspace.encoding_limits import EncodingLimits
+from kvservice.rdb import expiring_hashes
+from kvservice.structures import ExpiringHash
+from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
+
+Command = list[bytes]
 
 TIMES: Final = {
-    **dict.fromkeys((b"EX", b"EXPIRE", b"SETEX"), (1000, True)),
-    **dict.fromkeys((b"PX", b"PEXPIRE", b"PSETEX"), (1, True)),
-    **dict.fromkeys((b"EXAT", b"EXPIREAT"), (1000, False)),
-    **dict.fromkeys((b"PXAT", b"PEXPIREAT"), (1, False)),
+    **dict.fromkeys((b"EX", b"EXPIRE", b"SETEX", b"HEXPIRE"), (1000, True)),
+    **dict.fromkeys((b"PX", b"PEXPIRE", b"PSETEX", b"HPEXPIRE"), (1, True)),
+    **dict.fromkeys((b"EXAT", b"EXPIREAT", b"HEXPIREAT"), (1000, False)),
+    **dict.fromkeys((b"PXAT", b"PEXPIREAT", b"HPEXPIREAT"), (1, False)),
 }
 """The unit in ms of each option or command, and whether its time is relative."""
 COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 """Options of SET in Valkey 8.1 and Redis 8.4, each with one argument."""
 
 
-def rewritten(args: list[bytes], now_ms: int) -> list[bytes]:
-    """Return the command to replay. The command's name must be in upper case."""
+def rewritten(args: Command, now_ms: int, *, is_upgraded: bool = True) -> list[Command]:
+    """Return the commands to replay for one whose name is in upper case. ``is_upgraded``: feature level 3 or more."""
     rewrite = _REWRITES.get(args[0])
     try:
-        return args if rewrite is None else rewrite(args, now_ms)
-    except (IndexError, ValueError):
-        return args
+        commands = [args] if rewrite is None else rewrite(args, now_ms)
+    except (IndexError, ValueError, RequestError):
+        return [args]
+    if not is_upgraded and commands and commands[0][:4:2] == [b"HSETEX", b"KEEPTTL"]:
+        # Redis 8 replicates HINCRBYFLOAT in this form, and no field has a deadline in such a cluster.
+        return [[b"HSET", args[1], *commands[0][5:]]]
+    return commands
+
+
+def _time_ms(word: bytes, time: bytes, now_ms: int) -> int:
+    unit_ms, is_relative = TIMES[word]
+    return int(time) * unit_ms + now_ms * is_relative
 
 
 def _expiry_time(word: bytes, time: bytes, now_ms: int) -> bytes:
-    unit_ms, is_relative = TIMES[word]
-    return b"%d" % held(int(time) * unit_ms + now_ms * is_relative)
+    return b"%d" % held(_time_ms(word, time, now_ms))
 
 
-def _expire(args: list[bytes], now_ms: int) -> list[bytes]:
-    return [b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], now_ms)]
+def _deadline(word: bytes, time: bytes, now_ms: int) -> bytes:
+    # Valkey accepts later deadlines than Redis and Redan.
+    return b"%d" % min(held_field(_time_ms(word, time, now_ms)), DEADLINE_MAX_MS)
 
 
-def _setex(args: list[bytes], now_ms: int) -> list[bytes]:
-    return [b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], now_ms)]
+# -- keys and strings --------------------------------------------------------------------------------------------------
 
 
-def _set(args: list[bytes], now_ms: int) -> list[bytes]:
-    command, options = args[:3], iter(args[3:])
+def _expire(args: Command, now_ms: int) -> list[Command]:
+    return [[b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], now_ms)]]
+
+
+def _setex(args: Command, now_ms: int) -> list[Command]:
+    return [[b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], now_ms)]]
+
+
+def _set(args: Command, now_ms: int) -> list[Command]:
+    return [args[:3] + _set_options(args[3:], now_ms)]
+
+
+def _msetex(args: Command, now_ms: int) -> list[Command]:
+    end = 2 + 2 * int(args[1])
+    if not 2 < end <= len(args):
+        raise ValueError
+    options = [word for word in _set_options(args[end:], now_ms) if word not in (b"NX", b"XX")]
+    return [[b"SET", args[at], args[at + 1], *options] for at in range(2, end, 2)]
+
+
+def _set_options(words: list[bytes], now_ms: int) -> list[bytes]:
+    kept: list[bytes] = []
+    options = iter(words)
     for word in map(bytes.upper, options):
         if word in TIMES:
-            command += (b"PXAT", _expiry_time(word, next(options, b""), now_ms))
+            kept += (b"PXAT", _expiry_time(word, next(options, b""), now_ms))
         elif word in COMPARISONS:
             next(options, b"")
         elif word != b"GET":
-            command.append(word)
-    return command
+            kept.append(word)
+    return kept
 
 
-def _hsetex(args: list[bytes], _now_ms: int) -> list[bytes]:
-    """Return HSET for the form in which Redis 8 replicates HINCRBYFLOAT."""
-    return [b"HSET", args[1], *args[5:]] if args[2:4] == [b"KEEPTTL", b"FIELDS"] else args
+def _delete(args: Command, _now_ms: int) -> list[Command]:
+    return [[b"DEL", args[1]]]
 
 
-def _restore(args: list[bytes], now_ms: int) -> list[bytes]:
+# -- hashes ------------------------------------------------------------------------------------------------------------
+
+
+def _options_and_fields(args: Command, first: int, width: int) -> tuple[list[bytes], list[bytes]]:
+    """Return the options in upper case, and what follows FIELDS and its count. Redis takes options on both sides."""
+    at = next((at for at in range(first, len(args)) if args[at].upper() == b"FIELDS"), len(args))
+    end = at + 2 + width * int(args[at + 1])
+    if not at + 2 < end <= len(args):
+        raise ValueError
+    return [word.upper() for word in args[first:at] + args[end:]], args[at + 2 : end]
+
+
+def _hexpire(args: Command, now_ms: int) -> list[Command]:
+    condition, names = _options_and_fields(args, 3, 1)
+    # Valkey and Redis 7.4 also name the fields that did not meet the condition. A single field has met it.
+    if len(names) == 1:
+        condition = []
+    deadline = _deadline(args[0], args[2], now_ms)
+    return [[b"HPEXPIREAT", args[1], deadline, *condition, b"FIELDS", b"%d" % len(names), *names]]
+
+
+def _hsetex(args: Command, now_ms: int) -> list[Command]:
+    options, pairs = _options_and_fields(args, 2, 2)
+    expiry = [word for word in options if word not in (b"NX", b"XX", b"FNX", b"FXX")]
+    if not expiry:
+        return [[b"HSET", args[1], *pairs]]
+    if expiry[0] in TIMES:
+        expiry[:2] = b"PXAT", _deadline(expiry[0], expiry[1], now_ms)
+    return [[b"HSETEX", args[1], *expiry, b"FIELDS", b"%d" % (len(pairs) // 2), *pairs]]
+
+
+def _hgetdel(args: Command, _now_ms: int) -> list[Command]:
+    return [[b"HDEL", args[1], *_options_and_fields(args, 2, 1)[1]]]
+
+
+# -- streams -----------------------------------------------------------------------------------------------------------
+
+
+class _StreamOptions:
+    """The options of an XADD or XTRIM, without two that change nothing here.
+
+    KEEPREF is the default. LIMIT stays when Redis turns "~" into "=" for its replicas, which no client may send.
+    """
+
+    def __init__(self, args: Command) -> None:
+        self.creation: list[bytes] = []
+        self.trimming: list[bytes] = []
+        self.policy: list[bytes] = []
+        self.idempotence: list[bytes] = []
+        """The producer, and the idempotent id if it is not derived from the entry."""
+        at = 2
+        while at < len(args):
+            word = args[at].upper()
+            if word in (b"MAXLEN", b"MINID"):
+                size = 3 if args[at + 1] in (b"=", b"~") else 2
+                self.trimming = args[at : at + size]
+            elif word in (b"IDMP", b"IDMPAUTO"):
+                size = 3 if word == b"IDMP" else 2
+                self.idempotence = args[at + 1 : at + size]
+            elif word in (b"DELREF", b"ACKED"):
+                size, self.policy = 1, [word]
+            elif word == b"NOMKSTREAM":
+                size, self.creation = 1, [word]
+            elif word in (b"KEEPREF", b"LIMIT"):
+                size = 2 if word == b"LIMIT" else 1
+            else:
+                break
+            at += size
+        self.rest = args[at:]
+        """The id and the fields of an XADD."""
+
+
+def _xtrim(args: Command, _now_ms: int) -> list[Command]:
+    options = _StreamOptions(args)
+    return [[*args[:2], *options.trimming, *options.policy, *options.rest]]
+
+
+def _xadd(args: Command, _now_ms: int) -> list[Command]:
+    options = _StreamOptions(args)
+    if not options.idempotence:
+        return [[*args[:2], *options.creation, *options.trimming, *options.policy, *options.rest]]
+    key, (entry_id, *texts), (producer, *given) = args[1], options.rest, options.idempotence
+    if entry_id == b"*":
+        return []  # Redis has found a duplicate, and added nothing
+    # No client may send an idempotent id together with the entry's id. The entry must still exist when it is recorded.
+    commands = [
+        [b"XADD", key, *options.creation, entry_id, *texts],
+        [b"XIDMPRECORD", key, producer, given[0] if given else content_id(texts), entry_id],
+    ]
+    return [*commands, [b"XTRIM", key, *options.trimming, *options.policy]] if options.trimming else commands
+
+
+# -- payloads ----------------------------------------------------------------------------------------------------------
+
+
+def _restore(args: Command, now_ms: int) -> list[Command]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
     expiry_time = _expiry_time(word, args[2], now_ms) if int(args[2]) else b"0"
-    return [b"RESTORE", args[1], expiry_time, _with_our_version(args[3]), b"ABSTTL", *options]
+    payload = _with_held_fields(args[3]) if args[3][0] in expiring_hashes.TYPES else _with_our_version(args[3])
+    return [[b"RESTORE", args[1], expiry_time, payload, b"ABSTTL", *options]]
 
 
-def _function(args: list[bytes], _now_ms: int) -> list[bytes]:
-    return [*args[:2], _with_our_version(args[2]), *args[3:]] if args[1].upper() == b"RESTORE" else args
+def _function(args: Command, _now_ms: int) -> list[Command]:
+    return [[*args[:2], _with_our_version(args[2]), *args[3:]] if args[1].upper() == b"RESTORE" else args]
+
+
+def _with_held_fields(payload: bytes) -> bytes:
+    value = restored(payload, _LIMITS)
+    if isinstance(value, ExpiringHash):
+        hold_fields(value)
+    return dumped(value, _LIMITS)
 
 
 def _with_our_version(payload: bytes) -> bytes:
@@ -80,28 +220,18 @@ def _with_our_version(payload: bytes) -> bytes:
     return payload_of(payload[:-FOOTER_BYTES])
 
 
-def _trim(args: list[bytes], _now_ms: int) -> list[bytes]:
-    """Drop LIMIT: Redis turns "~" into "=" for its replicas and leaves LIMIT in, which no client may send."""
-    at = 2
-    while at < len(args):
-        word = args[at].upper()
-        if word == b"LIMIT":
-            return args[:at] + args[at + 2 :]
-        if word in (b"MAXLEN", b"MINID"):
-            at += 3 if args[at + 1] in (b"=", b"~") else 2
-        elif word == b"NOMKSTREAM":
-            at += 1
-        else:
-            break
-    return args
-
-
-_REWRITES: Final[dict[bytes, Callable[[list[bytes], int], list[bytes]]]] = {
+_LIMITS: Final = EncodingLimits({})
+_REWRITES: Final[dict[bytes, Callable[[Command, int], list[Command]]]] = {
     **dict.fromkeys((b"EXPIRE", b"PEXPIRE", b"EXPIREAT", b"PEXPIREAT"), _expire),
+    **dict.fromkeys((b"HEXPIRE", b"HPEXPIRE", b"HEXPIREAT", b"HPEXPIREAT"), _hexpire),
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),
+    **dict.fromkeys((b"DELEX", b"DELIFEQ"), _delete),
     **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
-    **dict.fromkeys((b"XADD", b"XTRIM"), _trim),
     b"SET": _set,
+    b"MSETEX": _msetex,
     b"HSETEX": _hsetex,
+    b"HGETDEL": _hgetdel,
+    b"XADD": _xadd,
+    b"XTRIM": _xtrim,
     b"FUNCTION": _function,
 }

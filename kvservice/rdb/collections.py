@@ -1,6 +1,7 @@
 """Converts the keyspace's collections to and from the RDB format.
 
-It writes the types of Redis 7.0, so that this and every later version can restore them.
+It writes the types of Redis 7.0, so that this and every later version can restore them, unless a value needs a newer
+one (rdb/expiring_hashes, rdb/streams).
 
 Guarantees: reading returns a collection with the encoding that Redis 7.2 would choose, or raises BadPayload, also for a
 duplicate member. Writing produces the bytes that Redis 7.0 would after the same commands, except for the order of sets
@@ -18,6 +19,7 @@ from typing import Any, Final
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import compact
+from kvservice.rdb import expiring_hashes
 from kvservice.rdb.listpack import NO_LIMIT, intset_of, listpack_from, listpack_of
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import stream_of, stream_pieces
@@ -43,8 +45,9 @@ from kvservice.rdb.values import (
     TEXT_SORTED_SET,
     reader_of,
 )
-from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
+from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from persistence.compiled import load
+from replication.feature_level import NEWEST_LEVEL
 
 SMALL, LARGE = 0, 1
 """The encodings of a list, hash or sorted set."""
@@ -72,6 +75,10 @@ def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
     """Yield a collection's body in pieces. An empty piece only gives the caller a chance to pause."""
     if isinstance(value, Stream):
         return stream_pieces(value)
+    if isinstance(value, ExpiringHash):
+        if value.earliest_ms is not None:
+            return expiring_hashes.redis_pieces(value, is_small=value.encoding == SMALL)
+        value = value.fields
     if isinstance(value, List):
         return _list(value, limits.list_max_listpack_size)
     if isinstance(value, Set):
@@ -143,8 +150,12 @@ def node_limits(node_size: int) -> tuple[int, int]:
 # -- reading -----------------------------------------------------------------------------------------------------------
 
 
-def collection_of(body: bytes, limits: EncodingLimits) -> Collection:
-    """Return the collection that a body holds. Raise BadPayload."""
+def collection_of(body: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) -> Collection:
+    """Return the collection that a body holds, as a cluster of some feature level reads it. Raise BadPayload."""
+    if body[:1] and body[0] in STREAMS:
+        return stream_of(body, level)
+    if body[:1] and body[0] in expiring_hashes.TYPES:
+        return _expiring_hash(body, limits)
     if _compiled is not None:
         try:
             value: Collection | None = _compiled.collection_of(body, limits, node_limits(limits.list_max_listpack_size))
@@ -156,8 +167,6 @@ def collection_of(body: bytes, limits: EncodingLimits) -> Collection:
 
 
 def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
-    if body[:1] and body[0] in STREAMS:
-        return stream_of(body)
     reader = reader_of(body)
     value = CLASSES[reader.type_name]()
     count = 0
@@ -181,6 +190,19 @@ def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
         if value.encoding == SMALL:
             value = _without_negative_zero(value)
     return value
+
+
+def _expiring_hash(body: bytes, limits: EncodingLimits) -> Hash | ExpiringHash:
+    value, count = ExpiringHash(), 0
+    for fields in paced(expiring_hashes.fields_of(body)):
+        count += len(fields)
+        value.extend(fields)
+    if not count or len(value) != count:
+        raise BadPayload
+    is_packed = body[0] in (expiring_hashes.LISTPACK, expiring_hashes.LISTPACK_RC)
+    longest = NO_LIMIT if is_packed else limits.hash_max_listpack_value
+    value.encoding = _encoding(value.fields, limits.hash_max_listpack_entries, longest)
+    return value.fields if value.earliest_ms is None else value
 
 
 def _encoding(value: Hash | SortedSet, entries_max: int, bytes_max: int) -> int:

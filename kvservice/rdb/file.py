@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvservice.rdb import expiring_hashes
 from kvservice.rdb import values as types
 from kvservice.rdb.streams import STREAM_5, STREAM_7_2, STREAM_8_6, STREAM_8_8
 from kvservice.rdb.streams import TYPES as STREAMS
@@ -94,10 +95,12 @@ def string_bytes(content: bytes, at: int) -> int:
 def expanded_bytes(rdb_type: int, element: bytes) -> int:
     """Estimate the uncompressed size of one element of a type, or of a value that is a single string."""
     at = 0
-    if rdb_type == types.QUICKLIST:
+    if rdb_type in (types.QUICKLIST, expiring_hashes.TABLE, expiring_hashes.TABLE_RC):
         at = skip_length(element, 0)
-    elif rdb_type == types.HASH or rdb_type in STREAM_STATES:
-        at = skip_string(element, 0)
+    elif rdb_type == expiring_hashes.LISTPACK:
+        at = expiring_hashes.DEADLINE.size
+    if rdb_type in _PAIRS:
+        at = skip_string(element, at)
     return max(len(element), string_bytes(element, at))
 
 
@@ -179,6 +182,14 @@ def _stream_state(rdb_type: int) -> Skip:
 STREAM_STATES: Final = {rdb_type: _stream_state(rdb_type) for rdb_type in STREAMS}
 """The counters and groups that follow the nodes of a stream."""
 
+_PAIRS: Final = frozenset(
+    {types.HASH, expiring_hashes.TABLE, expiring_hashes.TABLE_RC, expiring_hashes.VALKEY_HASH, *STREAM_STATES}
+)
+"""The types whose elements have two strings, of which the second may be long."""
+
+PREFIXES: Final = dict.fromkeys((expiring_hashes.TABLE, expiring_hashes.LISTPACK), fixed(expiring_hashes.DEADLINE.size))
+"""Skips what precedes the count or the string of a value."""
+
 ELEMENTS: Final[dict[int, Skip]] = {
     types.LIST: skip_string,
     types.SET: skip_string,
@@ -188,12 +199,16 @@ ELEMENTS: Final[dict[int, Skip]] = {
     types.QUICKLIST_ZIPLISTS: skip_string,
     types.QUICKLIST: sequence(skip_length, skip_string),
     **dict.fromkeys(STREAM_STATES, sequence(skip_string, skip_string)),
+    **dict.fromkeys((expiring_hashes.TABLE, expiring_hashes.TABLE_RC), sequence(skip_length, skip_string, skip_string)),
+    expiring_hashes.VALKEY_HASH: sequence(skip_string, skip_string, fixed(8)),
 }
 """Skips one element or node, for the types whose value starts with a count."""
 
 VALUES: Final[dict[int, Skip]] = {
-    **dict.fromkeys((types.STRING, *types.READERS), skip_string),
+    **dict.fromkeys((types.STRING, *types.READERS, expiring_hashes.LISTPACK_RC), skip_string),
     **{rdb_type: counted(element) for rdb_type, element in ELEMENTS.items()},
     **{rdb_type: sequence(counted(ELEMENTS[rdb_type]), state) for rdb_type, state in STREAM_STATES.items()},
+    expiring_hashes.TABLE: sequence(PREFIXES[expiring_hashes.TABLE], counted(ELEMENTS[expiring_hashes.TABLE])),
+    expiring_hashes.LISTPACK: sequence(PREFIXES[expiring_hashes.LISTPACK], skip_string),
 }
 """Skips a whole value, for each type that Redan can store. A type without a count is packed into one string."""

@@ -24,7 +24,6 @@ from itertools import pairwise
 from typing import Final
 
 from kvservice.keyspace.pausing import each, paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.rdb.listpack import listpack_of, texts_of_listpack
 from kvservice.rdb.strings import (
     BadPayload,
@@ -228,14 +227,14 @@ class _Reader:
         return found
 
 
-def stream_of(body: bytes, level: int = COLLECTIONS_LEVEL) -> Stream:
+def stream_of(body: bytes, level: int) -> Stream:
     """Return the stream that a body holds. Raise BadPayload."""
     stream = Stream()
     extend_stream(stream, body, is_last=True, level=level)
     return stream
 
 
-def extend_stream(stream: Stream, body: bytes, *, is_last: bool, level: int = COLLECTIONS_LEVEL) -> None:
+def extend_stream(stream: Stream, body: bytes, *, is_last: bool, level: int) -> None:
     """Add the nodes of a body to a stream. Only the last body has counters and groups. Raise BadPayload."""
     reader = _Reader(body, level)
     if reader.rdb_type > STREAM_7_2 and reader.is_strict:

@@ -4,7 +4,7 @@ It reads what Redis 7.2 and earlier versions write. rdb/collections does the wri
 
 Guarantees: for any input, a non-empty collection or BadPayload.
 Leaves to the caller: rejecting duplicate members, which show when the collection is built.
-Not read here: streams (rdb/streams) and module values.
+Not read here: streams (rdb/streams), and hashes whose fields expire (rdb/expiring_hashes).
 Reference: redis/src/rdb.c, rdbLoadObject.
 """
 
@@ -33,6 +33,8 @@ from kvservice.rdb.ziplist import texts_of_ziplist
 STRING, LIST, SET, TEXT_SORTED_SET, HASH, SORTED_SET = range(6)
 LIST_ZIPLIST, SET_INTSET, SORTED_SET_ZIPLIST, HASH_ZIPLIST, QUICKLIST_ZIPLISTS = range(10, 15)
 HASH_LISTPACK, SORTED_SET_LISTPACK, QUICKLIST, SET_LISTPACK = 16, 17, 18, 20
+MODULE, ZIPMAP, ARRAY = 7, 9, 28
+"""Types that Redan does not store."""
 
 PLAIN_NODE, PACKED_NODE = 1, 2
 """The containers of a quicklist node: a single raw element, or a listpack."""

@@ -24,13 +24,13 @@ START_MS = 1_700_000_000_000
 class InProcess:
     """A keyspace and the handlers of the command table."""
 
-    def __init__(self, table: CommandTable = TABLE, now_ms: int = START_MS) -> None:
+    def __init__(self, table: CommandTable = TABLE, now_ms: int = START_MS, level: int = NEWEST_LEVEL) -> None:
         self.table = table
         self.clock = Clock()
         self.databases = [Database(index, self.clock) for index in range(DATABASES)]
         self.context = Context(self.clock, self.databases, lambda _index: random.Random(1))
         self.context.applying = True
-        self.context.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+        self.context.tables.of(FeatureLevel).raise_to(level)
         self.set_now(now_ms)
 
     def set_now(self, now_ms: int) -> None:

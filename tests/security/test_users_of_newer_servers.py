@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import random
+from pathlib import Path
+
 import pytest
 
-from kvservice.node.acl.file import BadUserFile, users_of
+from kvservice.cli.redis_conf import load_redis_conf
+from kvservice.node.acl.file import BadUserFile, read_users, users_of
+from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
+from tests.harness.oracle import NEWER_SERVERS, Oracle, Server
+from tests.harness.resp2 import bulk_of, parts_of
+
+OK = b"+OK\r\n"
 
 
 def rules(text: str) -> bytes:
@@ -21,3 +30,43 @@ def test_rules_about_what_redan_lacks_change_nothing() -> None:
 def test_a_rule_that_may_have_been_meant_to_deny_something_is_refused(rule: str) -> None:
     with pytest.raises(BadUserFile, match="file:1: "):
         rules(f"on ~* +@all {rule}")
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
+def test_saved_users_get_no_command_that_the_server_denies_them(server: Server, tmp_path: Path) -> None:
+    path, chance = tmp_path / "users.acl", random.Random(1)
+    path.touch()
+    with Oracle("--aclfile", str(path), server=server) as oracle:
+        commands, categories = (
+            sorted(bulk_of(part).lower() for part in parts_of(reply))
+            for reply in oracle.send([[b"COMMAND", b"LIST"], [b"ACL", b"CAT"]])
+        )
+        categories = [b"@" + category for category in categories]
+        wanted = {b"every": [b"+@all", *(b"-" + name for name in commands + categories)]}
+        wanted |= {b"without" + name: [b"+@all", b"-" + name] for name in categories}
+        wanted |= {b"only" + name: [b"+" + name] for name in categories}
+        for number in range(10):
+            names = chance.sample(categories, 4) + chance.sample(commands, 30)
+            wanted[b"random%d" % number] = [chance.choice([b"+", b"-"]) + name for name in names]
+        setting = [[b"ACL", b"SETUSER", name, b"on", b"~*", b"&*", *words] for name, words in wanted.items()]
+        assert set(oracle.send([*setting, [b"ACL", b"SAVE"]])) == {OK}
+        users = read_users(TABLE, path)
+        specs = [spec for spec in TABLE.with_subcommands() if spec.name.encode() in commands and not spec.subcommands]
+        calls = [(spec.name.encode().split(b"|") + [b"1"] * 20)[: abs(spec.arity)] for spec in specs]
+        differing = set()
+        for name in wanted:
+            allowed = User.read(TABLE, users[name]).selectors[0].allowed
+            replies = oracle.send([[b"ACL", b"DRYRUN", name, *call] for call in calls])
+            differing |= {
+                (name, spec.name)
+                for spec, reply in zip(specs, replies, strict=True)
+                if spec.name in allowed and b"no permissions" in reply
+            }
+        # The categories are those of Redis 7.2, and a file does not say which version has written it.
+        assert differing <= {(b"without@blocking", "wait"), (b"without@blocking", "waitaof")}
+
+    # CONFIG REWRITE writes the same lines into a redis.conf.
+    (tmp_path / "redis.conf").write_bytes(path.read_bytes())
+    config = load_redis_conf(tmp_path / "redis.conf", {}, {})[0].config
+    assert users_of(TABLE, config.acl_users.split("\n"), "") == users

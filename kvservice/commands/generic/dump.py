@@ -1,8 +1,9 @@
 """DUMP and RESTORE: one value as bytes that Redis reads and writes too.
 
 Layout of a payload: a type byte, the value (rdb/strings, rdb/collections), RDB version (2 bytes),
-CRC-64/Redis of all before it (8 bytes), both little endian. The version written is 10: Redis 7.0 and everything after
-it restores that; versions up to 11 (Redis 7.2) are read.
+CRC-64/Redis of all before it (8 bytes), both little endian. The version written is the oldest that has the type: for
+most values 10, which Redis 7.0 and everything after it restores. Payloads of Redis up to 8.8 and of Valkey 9 are read,
+and below feature level 3 those up to Redis 7.2.
 
 Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length in it is trusted beyond what the
 payload can hold.
@@ -36,19 +37,20 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
 from kvservice.rdb.streams import TYPES as STREAMS
-from kvservice.rdb.strings import LZF, BadPayload, encoded_string, length_at, string_at
-from kvservice.rdb.values import READERS, STRING
+from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_string, length_at, string_at
+from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
+from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, version_for
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection
-from replication.feature_level import OLDEST_LEVEL
+from replication.feature_level import CORRECTED_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL
 
-VERSION_WRITTEN: Final = 10
-VERSION_READ_MAX: Final = 11
 FOOTER_BYTES: Final = 10
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
 BAD_FORMAT: Final = "Bad data format"
+LACKING_TYPES: Final = {MODULE: "Redan has no modules", ARRAY: "Redan has no arrays"}
 
-crc64: Final = anycrc.Model("CRC64-REDIS").calc
+CRC_64: Final = anycrc.Model("CRC64-REDIS")
+crc64: Final = CRC_64.calc
 
 command = CommandGroup("generic")
 
@@ -90,27 +92,39 @@ class Payload:
 
     def close(self) -> bytes:
         """Return the payload with version and checksum."""
-        self.add(VERSION_WRITTEN.to_bytes(2, "little"))
+        rdb_type = next((piece[0] for piece in self._pieces if piece), STRING)
+        self.add(version_for(rdb_type).to_bytes(2, "little"))
         return b"".join((*self._pieces, self._checksum.to_bytes(8, "little")))
 
 
-def body_of_payload(payload: bytes) -> bytes:
+def _version_of(payload: bytes) -> int:
+    return int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
+
+
+def _is_newer(version: int) -> bool:
+    return REDIS_7_2 < version <= REDIS_8_8 or version == VALKEY_9
+
+
+def body_of_payload(payload: bytes, level: int = NEWEST_LEVEL) -> bytes:
     """Return a payload without its footer. Raise RequestError if the version or the checksum is wrong."""
-    version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
-    if len(payload) < FOOTER_BYTES or version > VERSION_READ_MAX:
+    version = _version_of(payload)
+    if len(payload) < FOOTER_BYTES or not (version <= REDIS_7_2 or (_is_newer(version) and level >= CORRECTED_LEVEL)):
         raise RequestError(BAD_CHECKSUM)
     if int(crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
         raise RequestError(BAD_CHECKSUM)
     return payload[:-FOOTER_BYTES]
 
 
-def restored(payload: bytes, limits: EncodingLimits) -> Value:
-    """Return the value of a payload. Raise RequestError."""
-    body = body_of_payload(payload)
+def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) -> Value:
+    """Return the value of a payload, as a cluster of some feature level reads it. Raise RequestError."""
+    body, version = body_of_payload(payload, level), _version_of(payload)
     try:
-        if body[:1] == bytes((STRING,)):
+        rdb_type = own_type(byte_at(body, 0), version)
+        if rdb_type == STRING:
             return compact(string_at(body, 1)[0])
-        return collection_of(body, limits)
+        if rdb_type in LACKING_TYPES and _is_newer(version):
+            raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
+        return collection_of(body if rdb_type == body[0] else bytes((rdb_type,)) + body[1:], limits, level)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
 
@@ -161,7 +175,9 @@ def dump(ctx: Context, args: Args) -> Reply:
 
 def level_of(args: Args) -> int:
     """Return the feature level that the payload of a RESTORE needs."""
-    kind = args[3][:1]
+    kind, version = args[3][:1], _version_of(args[3])
+    if _is_newer(version) or (kind and kind[0] in NEWER_TYPES):
+        return CORRECTED_LEVEL
     return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
 
 
@@ -215,10 +231,10 @@ def restore(ctx: Context, args: Args) -> Reply:
     if ttl_ms < 0 or expiry_ms > INT64_MAX:
         raise RequestError("Invalid TTL value, must be >= 0")
     if level_of(args) > ctx.tables.level:
-        # The entry was written by a release without collections, which gave this error. Replay must give it too.
-        body_of_payload(args[3])
+        # The entry was written by a release without this type or version. Replay must give its error too.
+        body_of_payload(args[3], ctx.tables.level)
         raise RequestError(BAD_FORMAT)
-    value = restored(args[3], ctx.thresholds)
+    value = restored(args[3], ctx.thresholds, ctx.tables.level)
     if expiry_ms and expiry_ms <= now_ms:
         dropped(ctx, key)
         return OK

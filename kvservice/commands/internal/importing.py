@@ -4,9 +4,7 @@ In the log: REDAN.IMPORT.KEYS and REDAN.IMPORT.PIECE <flags> <key_bytes_max> <va
 answer [number of expired keys, [[key, reason], …]]; and REDAN.IMPORT.RELEASE <slot>. The limits are arguments because
 nodes may have different settings.
 
-Held expiry times: a replayed command must find the keys that it found in Redis, even if they have expired since.
-So the import adds HOLD_MS to every expiry time, and RELEASE subtracts it at the end. RENAME, COPY, snapshots and
-failovers carry a held expiry time like any other, so no other command has to know about imports.
+With the flag HOLD, expiry times are held until RELEASE (commands/internal/held_deadlines).
 
 Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
 Leaves to the caller: sending the pieces of a key in order, each once.
@@ -20,6 +18,15 @@ from typing import Any, Final
 from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.generic.dump import BAD_FORMAT
+from kvservice.commands.internal.held_deadlines import (
+    HELD_SPAN_MS,
+    HOLD_MS,
+    held,
+    held_ranks,
+    hold_fields,
+    release_fields,
+    with_held_fields,
+)
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
@@ -27,25 +34,23 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs
+from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.file import head_at, keys_in, string_bytes
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import extend_stream
 from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import READERS, STRING
+from kvservice.rdb.versions import NEWER_TYPES
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection, Set, Stream
+from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
 RELEASE: Final = b"REDAN.IMPORT.RELEASE"
 REPLACE, HOLD, FIRST, LAST = 1, 2, 4, 8
-
-HOLD_MS: Final = 223_000_000_000_000
-"""Moves an expiry time into the years 9036 to 9353. Protobuf timestamps end with the year 9999."""
-HELD_SPAN_MS: Final = 10_000_000_000_000
-"""An expiry time after this, in the year 2286, is not held."""
 
 KEYS_MAX: Final = 10_000
 """The most keys in one command: the same limit as for the commands of a Txn."""
@@ -60,16 +65,6 @@ GONE: Final = "the key was evicted or changed while it was imported"
 _compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 command = CommandGroup()
-
-
-def held(expiry_ms: int) -> int:
-    """Return the expiry time that a key has while commands are replayed."""
-    return HOLD_MS + max(0, expiry_ms) if expiry_ms < HELD_SPAN_MS else expiry_ms
-
-
-def released(expiry_ms: int) -> int:
-    """Return the real expiry time for one that may be held."""
-    return expiry_ms - HOLD_MS if 0 <= expiry_ms - HOLD_MS < HELD_SPAN_MS else expiry_ms
 
 
 class _Import:
@@ -118,9 +113,17 @@ class _Import:
             self.refuse(key, f"the string has {size} bytes, allowed are {self.value_bytes_max} (value-bytes-max)")
             return
         try:
-            self._store(key, collection_of(body, self._ctx.thresholds), expiry_ms)
+            value = collection_of(body, self._ctx.thresholds, self._ctx.tables.level)
         except BadPayload:
             self.refuse(key, DAMAGED)
+            return
+        if isinstance(value, ExpiringHash):
+            if self.flags & HOLD:
+                hold_fields(value)
+            elif value.count_due(self._ctx.clock.now_ms) == len(value):
+                self._expired += 1
+                return
+        self._store(key, value, expiry_ms)
 
     def _store(self, key: bytes, value: Value, expiry_ms: int | None) -> None:
         self._ctx.db.set(key, value)
@@ -141,6 +144,8 @@ def import_keys(ctx: Context, args: Args) -> Reply:
         strings, others = keys_in(args[4], KEYS_MAX, run.key_bytes_max, run.value_bytes_max)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
+    if ctx.tables.level < CORRECTED_LEVEL and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
+        raise RequestError(BAD_FORMAT)
     storing = _storing(ctx, run)
     for keys, add in ((strings, run.add_string), (others, run.add_other)):
         if storing is not None:
@@ -169,9 +174,11 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     run = _Import(ctx, args)
     try:
         (expiry_ms, kind, key), at = head_at(args[4], 0)
-        wanted = Stream if kind in STREAMS else CLASSES[READERS[kind].type_name]
+        wanted = _class_of(kind)
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
+    if kind in NEWER_TYPES and ctx.tables.level < CORRECTED_LEVEL:
+        raise RequestError(BAD_FORMAT)
     if run.flags & FIRST:
         if not (run.is_live(expiry_ms) and run.admits(key)):
             return run.reply
@@ -181,7 +188,7 @@ def import_piece(ctx: Context, args: Args) -> Reply:
         return run.reply
     value: Collection = opened(ctx, key, wanted)
     cost = value.cost
-    is_valid = _extend(value, bytes((kind,)) + args[4][at:], is_last=bool(run.flags & LAST))
+    is_valid = _extend(value, bytes((kind,)) + args[4][at:], run.flags, ctx.tables.level)
     closed(ctx, key, value, cost)
     if not is_valid:
         run.refuse(key, DAMAGED)
@@ -192,18 +199,39 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     return run.reply
 
 
-def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
+def _class_of(rdb_type: int) -> type[Collection]:
+    if rdb_type in STREAMS:
+        return Stream
+    return ExpiringHash if rdb_type in expiring_hashes.TYPES else CLASSES[READERS[rdb_type].type_name]
+
+
+def _extend_expiring(value: ExpiringHash, body: bytes, flags: int) -> int:
+    """Add the fields of a piece, and return how many it has. Raise BadPayload."""
+    count = 0
+    for fields in expiring_hashes.fields_of(body):
+        # The first field is always held until the last piece, or expiry could remove the key between two pieces.
+        value.extend(with_held_fields(fields, len(fields) if flags & HOLD else int(not len(value))))
+        count += len(fields)
+    if flags & LAST and not flags & HOLD:
+        release_fields(value, held_ranks(value))
+    return count
+
+
+def _extend(value: Collection, body: bytes, flags: int, level: int) -> bool:
     """Add the elements of a piece to a collection, and return whether the piece was valid."""
     count = len(value)
     items: Any  # of the kind that the class takes
     try:
         if isinstance(value, Stream):
-            extend_stream(value, body, is_last=is_last)
+            extend_stream(value, body, is_last=bool(flags & LAST), level=level)
             return True
         value.encoding = HASHTABLE if isinstance(value, Set) else LARGE
-        for items in READERS[body[0]].read(body, 1):
-            count += len(items)
-            value.extend(items)
+        if isinstance(value, ExpiringHash):
+            count += _extend_expiring(value, body, flags)
+        else:
+            for items in READERS[body[0]].read(body, 1):
+                count += len(items)
+                value.extend(items)
     except BadPayload:
         return False
     return 0 < count == len(value)
@@ -223,6 +251,25 @@ def release(ctx: Context, args: Args) -> Reply:
             else:
                 db.postpone(key, held_ms, held_ms - HOLD_MS)
         budget -= len(found)
+        if budget >= 0 and len(db.expiring_hashes):
+            budget -= _release_fields(ctx, slot, budget)
         if budget < 0:
             return slot
     return end
+
+
+def _release_fields(ctx: Context, slot: int, budget: int) -> int:
+    """Release up to ``budget`` deadlines of fields in a slot; return how many, or more than that if some are left."""
+    db, count = ctx.db, 0
+    for key in sorted([key for key, value in db.values[slot].items() if type(value) is ExpiringHash]):
+        # A key that has expired is still stored on some nodes.
+        value = db.get(key)
+        if isinstance(value, ExpiringHash) and (ranks := held_ranks(value)):
+            value = opened(ctx, key, ExpiringHash)
+            cost = value.cost
+            release_fields(value, ranks[: budget - count])
+            closed(ctx, key, value, cost)
+            count += len(ranks)
+            if count > budget:
+                break
+    return count

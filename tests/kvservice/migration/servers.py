@@ -21,6 +21,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from kvservice.cli.program import run_command
+from kvservice.protocol.encoding import encode_command
+from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_SERVER
 from tests.harness.process import POLL_S, ROOT, TIMEOUT_S, NodeProcess
@@ -28,6 +30,12 @@ from tests.harness.process import POLL_S, ROOT, TIMEOUT_S, NodeProcess
 PROGRAM = os.environ.get("SOURCE_SERVER", REDIS_SERVER)
 RECORDED = Path(__file__).parent / "recorded"
 LIBRARY = "#!lua name=shop\nredis.register_function('price', function() return 1 end)"
+IDEMPOTENCE = ("idmp-duration", "idmp-maxsize", "pids-tracked", "iids-tracked")
+
+
+def logged(commands: str) -> bytes:
+    """Return commands, separated by semicolons, as an append-only file has them."""
+    return b"".join(encode_command(command.encode().split()) for command in commands.split(";"))
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -85,8 +93,19 @@ class Server:
             "hash": lambda: paired(self("HGETALL", key)),
             "zset": lambda: scored(paired(self("ZRANGE", key, 0, -1, "WITHSCORES")).items()),
             "stream": lambda: _stream(paired(self("XINFO STREAM", key, "FULL", "COUNT", 0))),
+            "none": lambda: None,  # it has just expired
         }[kind]()
-        return {"type": kind, "pexpiretime": self("PEXPIRETIME", key), "value": value}
+        described = {"type": kind, "pexpiretime": self("PEXPIRETIME", key), "value": value}
+        if kind == "hash" and (deadlines := self._deadlines(key, list(value))):
+            described["deadlines"] = deadlines
+        return described
+
+    def _deadlines(self, key: str, names: list[str]) -> dict[str, int]:
+        try:
+            times = self("HPEXPIRETIME", key, "FIELDS", len(names), *names)
+        except redis.ResponseError:  # an older server, or no field is left
+            return {}
+        return {name: min(time, DEADLINE_MAX_MS) for name, time in zip(names, times, strict=True) if time != -1}
 
 
 def paired(flat: list[Any]) -> dict[Any, Any]:
@@ -110,18 +129,19 @@ def _stream(fields: dict[str, Any]) -> dict[str, Any]:
         for group in map(paired, fields["groups"])
     ]
     names = ("entries", "entries-added", "last-generated-id", "max-deleted-entry-id")
-    return {"groups": groups, **{name: fields[name] for name in names}}
+    idempotence = {name: fields[name] for name in IDEMPOTENCE if fields.get("iids-tracked")}
+    return {"groups": groups, **{name: fields[name] for name in names}, **idempotence}
 
 
 @contextmanager
-def redis_server(folder: Path, *options: str) -> Iterator[Server]:
+def redis_server(folder: Path, *options: str, program: Path | str | None = PROGRAM) -> Iterator[Server]:
     """Run a redis-server that loads the files in a folder."""
-    if PROGRAM is None:
+    if program is None:
         pytest.skip("redis-server is not installed")
     folder.mkdir(exist_ok=True)
     server = Server(free_ports(1)[0])
-    command = [PROGRAM, "--bind", "127.0.0.1", "--port", str(server.port), "--save", "", "--logfile", "redis.log"]
-    if b" v=6." not in subprocess.check_output([PROGRAM, "--version"]):
+    command = [program, "--bind", "127.0.0.1", "--port", str(server.port), "--save", "", "--logfile", "redis.log"]
+    if b" v=6." not in subprocess.check_output([program, "--version"]):
         command += ["--enable-debug-command", "yes"]
     with subprocess.Popen([*command, "--repl-diskless-sync-delay", "0", *options], cwd=folder) as process:
         try:

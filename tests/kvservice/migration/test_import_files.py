@@ -12,9 +12,8 @@ from typing import Any
 
 import pytest
 
-from kvservice.protocol.encoding import encode_command
 from tests.harness.cluster_processes import free_ports
-from tests.kvservice.migration.servers import LIBRARY, RECORDED, Node, Server, redis_server, scored
+from tests.kvservice.migration.servers import LIBRARY, RECORDED, Node, Server, logged, redis_server, scored, until
 
 ALL_TYPES = RECORDED / "all-types-7.2.rdb"
 RDB = ALL_TYPES.read_bytes()
@@ -29,10 +28,6 @@ def expected(name: str) -> dict[str, Any]:
             if key["type"] == "zset":
                 key["value"] = scored(key["value"])
     return found
-
-
-def logged(commands: str) -> bytes:
-    return b"".join(encode_command(command.encode().split()) for command in commands.split(";"))
 
 
 @pytest.mark.parametrize(
@@ -54,6 +49,57 @@ def test_a_recorded_file_is_imported_and_redis_loads_the_export(
     assert node.redan("export", "--rdb", tmp_path / "dump.rdb").code == 0
     with redis_server(tmp_path) as loaded:
         assert loaded.content() == expected(answer)
+
+
+def test_the_files_of_redis_8_and_valkey_9_are_imported(node: Node) -> None:
+    def imported(name: str) -> dict[str, Any]:
+        ended = node.redan("import", RECORDED / name, "--flush")
+        assert ended[:2] == (0, ""), ended
+        return {key: each["value"] for key, each in node.content()["databases"].get("0", {}).items()}
+
+    found = imported("redis-8.8-one-stream.rdb")
+    assert (found["a"], found["s"]["entries"]) == ("1", [["1-1", ["f", "v"]]])
+    assert imported("redis-8.8-hash-no-deadline-left.rdb") == {"hf": {"a": "1", "b": "2"}}
+    assert node("HTTL hf FIELDS 2 a b") == [-1, -1]
+    found = imported("redis-8.8-newer-commands.aof")
+    assert (found["h"], found["s"]["entries"], found["t"]["entries"]) == ({"f": "1"}, [["1-1", ["f", "v"]]], [])
+    imported("valkey-9.1-function-server-api.rdb")
+    assert len(node("FUNCTION LIST")) == 1
+
+
+def test_old_commands_find_the_fields_that_they_found_in_redis(node: Node, tmp_path: Path) -> None:
+    later = 4_000_000_000_000
+    commands = f"""MSETEX 2 one 1 two 2 NX PXAT {later}; HSETEX h FIELDS 4 a 1 b 1 c 1 d 1 PXAT 1000; HINCRBY h a 1;
+        HPERSIST h FIELDS 1 a; HSETEX h FXX KEEPTTL FIELDS 1 b 5; HPEXPIREAT h {later} GT FIELDS 2 a b;
+        HGETDEL h FIELDS 1 c; COPY h copy; HSETEX gone PXAT 1000 FIELDS 1 a 1; HPEXPIREAT copy {2**62} FIELDS 1 a"""
+    (tmp_path / "a.aof").write_bytes(logged(commands))
+    assert node.redan("import", tmp_path / "a.aof")[:2] == (0, "")
+    until(lambda: node("EXISTS gone") == 0)
+    assert (node("HMGET h a b c d"), node("PEXPIRETIME two")) == (["2", "5", None, None], later)
+    assert node("HPEXPIRETIME h FIELDS 2 a b") == [-1, later]
+    assert node("HPEXPIRETIME copy FIELDS 2 a b") == [2**46 - 1, later]
+
+
+@pytest.mark.parametrize(
+    ("options", "header", "said"),
+    [
+        ("--rdb", b"REDIS0012", "--for valkey"),
+        ("--for valkey --rdb", b"VALKEY080", "Valkey 9"),
+        ("--aof", b"REDIS0010", ""),
+    ],
+)
+def test_every_kind_of_export_keeps_the_deadlines_of_fields(
+    node: Node, tmp_path: Path, options: str, header: bytes, said: str
+) -> None:
+    node("HSETEX small EX 9000 FIELDS 1 a 1")
+    node("SELECT 2")
+    node("HSET large kept 1")
+    node("HSETEX large EX 9000 FIELDS 3000", *(text for number in range(3000) for text in (number, f"{number:060}")))
+    wanted = node.content()
+    ended = node.redan("export", *options.split(), tmp_path / "file")
+    assert (ended.code, said in ended.said, (tmp_path / "file").read_bytes()[:9]) == (0, True, header)
+    assert node.redan("import", tmp_path / "file", "--flush")[:2] == (0, "")
+    assert node.content() == wanted
 
 
 def test_collections_larger_than_a_value_may_be_go_in_and_out(node: Node, source: Server, tmp_path: Path) -> None:
@@ -251,4 +297,6 @@ def test_an_export_overwrites_nothing_unasked(node: Node, tmp_path: Path) -> Non
     for name, cause in (("dump.rdb", "--force"), ("", "not a regular file"), ("no/dump.rdb", "not a directory")):
         ended = node.redan("export", "--rdb", tmp_path / name)
         assert (ended.code, cause in ended.said) == (2, True)
+    assert "without the deadlines" in node.redan("export", "--aof", tmp_path / "dump.rdb", "--force").said
+    assert node.redan("export").code == 2
     assert (tmp_path / "dump.rdb").read_text() == "mine"

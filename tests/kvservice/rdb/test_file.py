@@ -114,9 +114,6 @@ def test_a_file_without_a_checksum_is_read() -> None:
     ("start", "cause"),
     [
         (b"REDIS0009\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x01\x00", "ReJSON-RL"),
-        (b"REDIS0012\x18\x01k" + bytes(8) + b"\x01\x01\x01f\x01v", "HEXPIRE"),
-        (b"REDIS0012\xf4\x01\x01\x00\x19\x01k" + bytes(8) + b"\x02xx", "HEXPIRE"),
-        (b"VALKEY080\x16\x01k\x01\x01f\x01v" + bytes(8), "HEXPIRE"),
     ],
 )
 def test_a_type_that_redan_lacks_is_skipped_and_named(start: bytes, cause: str) -> None:

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"redan/migration/v1/migration.proto\x12\x12redan.migration.v1\"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"T\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"\x90\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c\"Z\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r\"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r2\x8f\x03\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a\".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"redan/migration/v1/migration.proto\x12\x12redan.migration.v1\"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"k\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\x12\x15\n\rfeature_level\x18\x03 \x01(\r\"\x90\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c\"Z\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r\"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r2\x8f\x03\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a\".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,21 +37,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_IMPORTKEYSREQUEST']._serialized_start=116
   _globals['_IMPORTKEYSREQUEST']._serialized_end=231
   _globals['_IMPORTKEYSRESPONSE']._serialized_start=233
-  _globals['_IMPORTKEYSRESPONSE']._serialized_end=317
-  _globals['_IMPORTPIECEREQUEST']._serialized_start=320
-  _globals['_IMPORTPIECEREQUEST']._serialized_end=464
-  _globals['_IMPORTPIECERESPONSE']._serialized_start=466
-  _globals['_IMPORTPIECERESPONSE']._serialized_end=551
-  _globals['_REPLAYEDCOMMAND']._serialized_start=553
-  _globals['_REPLAYEDCOMMAND']._serialized_end=602
-  _globals['_REPLAYREQUEST']._serialized_start=604
-  _globals['_REPLAYREQUEST']._serialized_end=694
-  _globals['_REPLAYRESPONSE']._serialized_start=696
-  _globals['_REPLAYRESPONSE']._serialized_end=775
-  _globals['_RELEASEDEADLINESREQUEST']._serialized_start=777
-  _globals['_RELEASEDEADLINESREQUEST']._serialized_end=834
-  _globals['_RELEASEDEADLINESRESPONSE']._serialized_start=836
-  _globals['_RELEASEDEADLINESRESPONSE']._serialized_end=881
-  _globals['_MIGRATIONSERVICE']._serialized_start=884
-  _globals['_MIGRATIONSERVICE']._serialized_end=1283
+  _globals['_IMPORTKEYSRESPONSE']._serialized_end=340
+  _globals['_IMPORTPIECEREQUEST']._serialized_start=343
+  _globals['_IMPORTPIECEREQUEST']._serialized_end=487
+  _globals['_IMPORTPIECERESPONSE']._serialized_start=489
+  _globals['_IMPORTPIECERESPONSE']._serialized_end=574
+  _globals['_REPLAYEDCOMMAND']._serialized_start=576
+  _globals['_REPLAYEDCOMMAND']._serialized_end=625
+  _globals['_REPLAYREQUEST']._serialized_start=627
+  _globals['_REPLAYREQUEST']._serialized_end=717
+  _globals['_REPLAYRESPONSE']._serialized_start=719
+  _globals['_REPLAYRESPONSE']._serialized_end=798
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_start=800
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_end=857
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_start=859
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_end=904
+  _globals['_MIGRATIONSERVICE']._serialized_start=907
+  _globals['_MIGRATIONSERVICE']._serialized_end=1306
 # @@protoc_insertion_point(module_scope)

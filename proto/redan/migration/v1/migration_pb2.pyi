@@ -32,12 +32,14 @@ class ImportKeysRequest(_message.Message):
     def __init__(self, database: _Optional[int] = ..., records: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class ImportKeysResponse(_message.Message):
-    __slots__ = ("refusals", "expired")
+    __slots__ = ("refusals", "expired", "feature_level")
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     refusals: _containers.RepeatedCompositeFieldContainer[Refusal]
     expired: int
-    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ...) -> None: ...
+    feature_level: int
+    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class ImportPieceRequest(_message.Message):
     __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "request_id")

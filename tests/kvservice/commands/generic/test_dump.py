@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.commands.generic.dump import BAD_CHECKSUM, BAD_FORMAT, FOOTER_BYTES, VERSION_READ_MAX
+from kvservice.commands.generic.dump import BAD_CHECKSUM, BAD_FORMAT, FOOTER_BYTES
 from kvservice.keyspace.values import STRING_BYTES_MAX
 from kvservice.protocol.reply import ErrorReply, Status
 from kvservice.rdb.lzf import compress, no_compression
@@ -147,9 +147,15 @@ def test_any_payload_is_restored_or_refused(body: bytes) -> None:
     assert reply == Status(b"OK") or (isinstance(reply, ErrorReply) and reply.text.endswith(BAD_FORMAT.encode()))
 
 
-def test_versions_are_read_up_to_that_of_redis_7_2(ours: InProcess) -> None:
-    assert ours.run(b"RESTORE", b"a", b"0", closed(b"\x00\x01x", VERSION_READ_MAX)) == Status(b"OK")
-    assert refused(ours, closed(b"\x00\x01x", VERSION_READ_MAX + 1)) == f"ERR {BAD_CHECKSUM}"
+@pytest.mark.parametrize(("level", "newer"), [(2, []), (3, [12, 13, 14, 80])])
+def test_versions_after_redis_7_2_are_read_from_feature_level_3_on(level: int, newer: list[int]) -> None:
+    ours = InProcess(level=level)
+    for version in range(100):
+        ours.run(b"DEL", b"a")
+        if version <= 11 or version in newer:
+            assert ours.run(b"RESTORE", b"a", b"0", closed(b"\x00\x01x", version)) == Status(b"OK")
+        else:
+            assert refused(ours, closed(b"\x00\x01x", version)) == f"ERR {BAD_CHECKSUM}"
     assert len(closed(b"")) == FOOTER_BYTES
 
 

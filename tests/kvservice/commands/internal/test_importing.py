@@ -12,7 +12,8 @@ from unittest.mock import patch
 import pytest
 
 from kvservice.commands.internal import importing
-from kvservice.commands.internal.importing import HELD_SPAN_MS, HOLD, KEYS, REPLACE, import_keys
+from kvservice.commands.internal.held_deadlines import HELD_SPAN_MS
+from kvservice.commands.internal.importing import HOLD, KEYS, REPLACE, import_keys
 from kvservice.keyspace import database
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.encoding_limits import EncodingLimits
