@@ -74,13 +74,6 @@ class ClientTls:
         # gRPC calls this from its own thread, so it only reads what the event loop has loaded.
         return reloading_credentials(lambda: self._pems, requires_certificate=self.requires_certificate)
 
-    def take_files_of(self, other: ClientTls) -> None:
-        """Use the files that another instance has loaded, and watch them instead of the present ones."""
-        self._cert, self._key, self._authority = other._cert, other._key, other._authority
-        self._stamp, self._refused, self.ends_s = other._stamp, None, other.ends_s
-        self._contexts, self._pems = other._contexts, other._pems
-        self.on_taken(str(self._cert))
-
     def _load(self) -> None:
         """Use the files as they are now. Raise OSError, and change nothing, if they cannot be used."""
         files = PeerTls(self._cert, self._key, self._authority or self._cert)
@@ -90,6 +83,13 @@ class ClientTls:
             raise OSError("the files changed while they were read")
         self.ends_s = end_of(pems[1].decode(errors="replace"))
         self._contexts, self._pems = contexts, pems
+
+    def take_files_of(self, other: ClientTls) -> None:
+        """Use the files that another instance has loaded, and watch them instead of the present ones."""
+        self._cert, self._key, self._authority = other._cert, other._key, other._authority
+        self._stamp, self._refused, self.ends_s = other._stamp, None, other.ends_s
+        self._contexts, self._pems = other._contexts, other._pems
+        self.on_taken(str(self._cert))
 
     def _new_context(self, port: Port) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
