@@ -27,6 +27,7 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, Growth
 from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.scripts.flags import may_write
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
@@ -330,14 +331,14 @@ class Connections:
     def _begins_call(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
         """Return whether a command might have to wait, here or on the leader, and so must be the first of its call."""
         return (
-            self._must_wait(session, spec)
+            self._must_wait(session, spec, args)
             or (spec.is_script and _changes_tracking(session))
             or growth.added_bytes >= LARGE_BYTES
             or growth.copies > 0
             or (spec.is_write and self.replica.speculator.may_take(spec, args))
         )
 
-    def _must_wait(self, session: Session, spec: CommandSpec) -> bool:
+    def _must_wait(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Return whether a script waits for its session's other commands, or any command for the end of a pause."""
         if (
             spec.is_script
@@ -348,14 +349,16 @@ class Connections:
         if spec is ANSWERED and session.kind == "remote" and self._router.has_only_scripts(session):
             # After a change of leader, the router would deliver this refusal before the replies to those scripts.
             return True
-        is_paused = self._pauses.is_paused and spec is not ANSWERED and self._pauses.holds(session, spec)
+        if not self._pauses.is_paused or spec is ANSWERED:
+            return False
+        is_paused = self._pauses.holds(session, spec, may_write=may_write(self._machine, spec, args))
         if is_paused:
             self._pauses.add(session)
         return is_paused
 
     def _is_held_back(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
         """Return whether the first command of a call must be held. Whatever it waits for will release the session."""
-        if self._must_wait(session, spec) or not self._router.may_write(session):
+        if self._must_wait(session, spec, args) or not self._router.may_write(session):
             return True
         if growth.copies > 1 and session.pending:
             # A transaction is judged by the sizes of the keys that it copies, which the pending writes may change.

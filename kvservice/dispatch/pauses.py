@@ -33,15 +33,12 @@ class Pauses:
         self._writes_only = True
         self._sessions: dict[int, Session] = {}
 
-    def holds(self, session: Session, spec: CommandSpec) -> bool:
+    def holds(self, session: Session, spec: CommandSpec, *, may_write: bool) -> bool:
         """Return whether a command must wait. CLIENT PAUSE holds no node command, so that UNPAUSE can run."""
         if self._is_in_entry and spec.needs_leader and self._runs_here(session, spec):
             return True
         return (
-            self._is_client_pause
-            and spec.is_data
-            and (spec.is_write or not self._writes_only)
-            and session.kind != "remote"
+            self._is_client_pause and spec.is_data and (may_write or not self._writes_only) and session.kind != "remote"
         )
 
     @property

@@ -125,3 +125,18 @@ def test_a_node_stops_while_a_script_runs_without_end(tmp_path: Path) -> None:
         assert node.stop() == 0
         endless.join(TIMEOUT_S)
         assert node.start().client().get("n") is None
+
+
+def test_a_client_of_any_node_hears_of_a_key_that_its_script_has_read(cluster: ClusterProcesses) -> None:
+    for number, node in enumerate(cluster.running()):
+        with node.connect() as peer, peer.makefile("rb") as replies, cluster.leader().client() as writer:
+            peer.sendall(b"HELLO 3\r\nCLIENT TRACKING ON\r\n")
+            while replies.readline() != b"+OK\r\n":
+                pass
+            peer.sendall(b"EVAL \"redis.call('GET', 'u%d') return redis.call('WAIT', 5, 0)\" 1 declared\r\n" % number)
+            # WAIT does not wait in a script, and counts the copies that a commit guarantees.
+            assert replies.readline() in (b":1\r\n", b":2\r\n")
+            writer.set("declared", 1)
+            writer.set(f"u{number}", 1)
+            push = b">2\r\n$10\r\ninvalidate\r\n*1\r\n$2\r\nu%d\r\n" % number
+            assert replies.read(len(push)) == push

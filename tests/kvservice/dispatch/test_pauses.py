@@ -50,7 +50,7 @@ def clockwork(monkeypatch: pytest.MonkeyPatch) -> Clockwork:
 def held(holds: Pauses) -> set[str]:
     """Return which of three typical commands are held."""
     specs = [TABLE.by_name[name] for name in (b"GET", b"SET", b"CLIENT")]
-    return {spec.name for spec in specs if holds.holds(Peer(1), spec)}
+    return {spec.name for spec in specs if holds.holds(Peer(1), spec, may_write=spec.is_write)}
 
 
 def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> None:

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvservice.dispatch.forwarding import pending_call, script_reads
-from kvservice.dispatch.scripts import reads
+from kvservice.dispatch.scripts import commands, reads
 from kvservice.protocol.reply import OK, Encoded, ErrorReply
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from, moves
 
@@ -61,7 +61,7 @@ def hears_of(client, *keys):
 
 @NODES
 @pytest.mark.parametrize(
-    "commands",
+    "sent",
     [
         [script("GET u", keys=[b"declared"])],
         [[b"EVAL_RO", *script("GET u", keys=[b"declared"])[1:]]],
@@ -72,9 +72,9 @@ def hears_of(client, *keys):
         ["SET other 1", script("PING"), script("GET u")],
     ],
 )
-def test_what_a_script_reads_is_tracked_and_what_it_only_declares_is_not(cluster, name, commands):
+def test_what_a_script_reads_is_tracked_and_what_it_only_declares_is_not(cluster, name, sent):
     client = Client(cluster, name, "")
-    assert len(client.ask(*commands)) == len(commands)
+    assert len(client.ask(*sent)) == len(sent)
     assert hears_of(client, "declared", "other", "u", "u") == [invalidation("u")]
     assert not client.bench.replica.forwarder._script_reads._sessions
 
@@ -107,6 +107,13 @@ def test_another_script_of_the_same_batch_invalidates_a_key(cluster):
     client.send(script("GET u"))
     Client(cluster, "n1").send(script("SET u 2"))
     assert client.ask() == [b"1", invalidation("u")]
+
+
+def test_a_write_that_is_undone_does_not_end_the_tracking_of_its_key(cluster, monkeypatch):
+    monkeypatch.setattr(commands, "WRITTEN_BYTES_MAX", 500)
+    client = Client(cluster, "n1", "NOLOOP")
+    value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
+    assert (value, type(refusal.cause), pushes) == (b"1", commands.TooMuchWritten, [invalidation("u")])
 
 
 @pytest.mark.parametrize("changes_max", [100, 1])
