@@ -204,6 +204,8 @@ def increx(ctx: Context, args: Args) -> Reply:
         event = b"expire"
     elif b"PERSIST" in options and db.persist(key):
         event = b"persist"
+    if event:
+        db.count_changes(-1)  # Redis counts the value and its expiry time as one change.
     if ctx.on_event is not None:
         ctx.on_event(STRING, increment.event, key)
         if event:

@@ -40,3 +40,9 @@ def test_a_repeated_increx_answers_the_same_digits() -> None:
     for _ in range(2):
         replies = bench.run(peer, f"{GROWING.decode()} request INCREX n BYFLOAT 9007199254740993")
         assert encode_resp3(replies) == b"*2\r\n,9007199254740993\r\n,9007199254740993\r\n"
+
+
+def test_increx_counts_as_one_change() -> None:
+    bench = bench_with()
+    run(bench, "INCREX n EX 100", "INCREX n PERSIST", "INCREX n")
+    assert bench.machine.key_changes == 3
