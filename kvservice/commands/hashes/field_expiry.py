@@ -7,7 +7,7 @@ Reference: the Redis command pages of HEXPIRE, HTTL, HPERSIST, HGETEX, HSETEX an
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, cast
 
 from kvservice.commands.base.collections import read, signal_modified
@@ -17,14 +17,16 @@ from kvservice.commands.hashes.expired_fields import (
     AnyHash,
     closed_hash,
     opened_hash,
+    visible,
     with_deadlines,
     without_expired,
 )
 from kvservice.commands.hashes.field_arguments import FieldOptions, condition_and_fields, deadline_in, only_fields
 from kvservice.commands.hashes.hashes import OF_NAMED, store
+from kvservice.errors import RequestError
 from kvservice.keyspace.events import HASH
 from kvservice.keyspace.live_fields import LiveFields
-from kvservice.keyspace.pausing import each, pieces
+from kvservice.keyspace.pausing import each, each_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -32,6 +34,8 @@ from kvservice.structures import ExpiringHash, Hash
 
 NO_FIELD, NO_DEADLINE, NOT_MET, CHANGED, DELETED = -2, -1, 0, 1, 2
 """The replies for one field."""
+REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Every node hashes the reply of a write, also in a replay. One that repeats a long value could take hours."""
 _FIELDS: Final = "FIELDS=fields(numfields:integer field+)"
 _TIMES: Final = (
     "EX=seconds:integer | PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time"
@@ -180,6 +184,10 @@ for _name, _unit_ms, _is_relative, _summary in (
 # -- values and deadlines together ------------------------------------------------------------------------------------
 
 
+def _size_of(values: Iterable[bytes | None]) -> int:
+    return sum([len(value) for value in each_of(values) if value])
+
+
 @command(
     f"hgetex key:0 [expiration<{_TIMES} | PERSIST>] {_FIELDS}", "write fast", keys="RW access update", since="8.0.0",
     level=3, complexity=OF_NAMED,
@@ -190,8 +198,12 @@ def hgetex(ctx: Context, args: Args) -> Reply:
     fields = opened_hash(ctx, key)
     options = FieldOptions(ctx, args, is_set=False)
     names = options.fields
+    find = visible(ctx, fields).get
+    found = {name: find(name) for name in each(names)}
+    values = [found[name] for name in each(names)]
+    if len(found) < len(names) and _size_of(values) - _size_of(found.values()) > REPEATED_BYTES_MAX:
+        raise RequestError(f"HGETEX answers at most {REPEATED_BYTES_MAX} bytes for fields that are named again")
     fields = without_expired(ctx, key, fields, names)
-    values = [value for some in pieces(names) for value in _values(fields).get_all(some, 0)]
     if len(fields) and options.deadline_ms is not None:
         results = _expire(ctx, key, fields, names, options.deadline_ms)
         # A field that is named twice is gone the second time if the deadline has passed.

@@ -328,6 +328,14 @@ def test_a_write_to_a_hash_whose_fields_have_all_expired_makes_a_new_key():
     assert events == [b"hexpired", b"del", b"hincrby"]
 
 
+def test_hgetex_refuses_to_repeat_a_value_into_a_huge_reply():
+    ours = InProcess()
+    ours.run(b"HSET", b"h", b"a", bytes(1 << 20))
+    assert len(ours.say("HGETEX h FIELDS 257 " + "a " * 257)) == 257
+    assert isinstance(ours.say("HGETEX h EX 1 FIELDS 258 " + "a " * 258), ErrorReply)
+    assert ours.say("HTTL h FIELDS 1 a") == [-1]
+
+
 def test_sort_and_long_reads_hide_expired_fields():
     ours = InProcess()
     ours.say(f"HSETEX h PX 5 {many(2500)}")

@@ -167,6 +167,29 @@ def test_an_expired_field_ends_a_version_before_it_is_removed():
     assert holds(later, START_MS + 30)
 
 
+def test_the_change_feed_has_the_expiry_in_the_entry_that_removes_the_field():
+    machine = new_machine()
+    for line in ("REDAN.WATCHED", "HSETEX h PX 30 FIELDS 1 a 1"):
+        write(machine, line)
+    write(machine, "REDAN.HEXPIRED 9 h", START_MS + 29)
+    write(machine, "REDAN.HEXPIRED 9 h", START_MS + 30)
+    history = machine.notifications.history
+    changes = [(each.position[0], each.name, each.now is None) for each in history.since(history.first, 9)]
+    assert changes == [(3, b"hset", False), (3, b"hexpire", False), (5, b"hexpired", True), (5, b"del", True)]
+
+
+def test_an_evicted_hash_leaves_the_index():
+    bench = Bench(maxmemory_policy="allkeys-random")
+    run(bench, *[f"HSETEX h{number} EX 1000 FIELDS 1 a {'v' * 4000}" for number in range(50)])
+    db = bench.machine.databases[0]
+    assert run(bench, "MEMORY USAGE h1")[0] > db.get(b"h1").fields.cost + db.get(b"h1").deadlines.cost
+    bench.limit.refresh()
+    run(bench, f"CONFIG SET maxmemory {bench.machine.memory.used_bytes - 20_000}")
+    run(bench, "HSETEX new EX 1000 FIELDS 1 a 1")
+    assert len(db.expiring_hashes) == db.key_count < 50
+    check_accounting(bench.machine)
+
+
 def test_an_expired_field_invalidates_a_tracked_key(bench):
     peer = bench.peer()
     bench.run(peer, "HELLO 3", "HSETEX h PX 30 FIELDS 1 a 1", "HSET h b 2")
