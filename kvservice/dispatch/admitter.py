@@ -22,11 +22,11 @@ from kvservice.dispatch.admission import (
 )
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.monitors import Monitors
-from kvservice.dispatch.clients.multi import Transactions, discarded
+from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError
+from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
@@ -155,7 +155,7 @@ class Admitter:
     def _refused(self, spec: CommandSpec, args: Args, error: RedanError) -> tuple[CommandSpec, Args]:
         """Return the error reply that replaces a write which had passed ``admit``."""
         if spec.inside is not None and spec.group == "transactions":
-            error = discarded(error)
+            error = TransactionAborted.because_of(error)
             if type(args) is Whole:
                 self._watches.forget(args.watch)
         self._replica.stats.rejected(spec, error)

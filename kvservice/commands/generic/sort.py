@@ -4,7 +4,7 @@ A pattern such as ``weight_*`` or ``user_*->age`` names a key, or a field of a h
 those values, and ``GET`` returns them.
 
 Guarantees: the order is the same on every node, also among elements of equal weight.
-Departs from Redis: with a BY pattern without a star, the members of a set come in insertion order, also in scripts.
+Departs from Redis: with a BY pattern without a star, the members of a set come in insertion order.
 ALPHA compares bytes, as Redis does in the C locale.
 Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 """

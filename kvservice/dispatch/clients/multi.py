@@ -97,7 +97,7 @@ class Transactions:
         if transaction is None:
             # A transaction may also arrive as one internal command: forwarded, or from code in this node.
             is_whole = spec is not None and spec.inside is not None
-            return spec, args, discarded(error) if error is not None and is_whole else error
+            return spec, args, TransactionAborted.because_of(error) if error is not None and is_whole else error
         if spec is not None and spec.never_queued:
             return spec, args, error
         if error is None:
@@ -216,7 +216,7 @@ class Transactions:
             self.end(session)
             # Redis shows an EXEC even if it is refused, because it ends the transaction.
             self._show(session, args)
-            return spec, args, discarded(error)
+            return spec, args, TransactionAborted.because_of(error)
         if transaction is None:
             return self._failed(session, spec, args, RequestError("EXEC without MULTI"))
         if transaction.is_aborted:
@@ -237,7 +237,7 @@ class Transactions:
         if error is None:
             return internal_spec, whole, None
         self._watches.forget(watch)
-        return internal_spec, whole, discarded(error)
+        return internal_spec, whole, TransactionAborted.because_of(error)
 
     def _count(self, spec: CommandSpec | None) -> None:
         """Count a command that admission itself has carried out, as taking no time."""
@@ -351,8 +351,3 @@ class MixedTransaction:
         if session.tracking is not None:
             session.tracking.is_marked = False
         self._pending.resolve(reply)
-
-
-def discarded(error: RedanError) -> TransactionAborted:
-    """Return Redis's error for an EXEC that is itself refused."""
-    return TransactionAborted(f"Transaction discarded because of: {error.line.removeprefix('ERR ')}")
