@@ -20,6 +20,7 @@ from kvservice.simulation.messages import messaging_clients
 from kvservice.simulation.mixers import mixing_clients
 from kvservice.simulation.queues import check_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
+from kvservice.simulation.stream_jobs import check_stream_jobs, stream_job_clients
 from kvservice.simulation.swappers import swapping_clients
 from kvservice.simulation.watchers import watching_clients
 from kvservice.state_machine.machine import Machine
@@ -36,6 +37,9 @@ SWAPPERS: Final = 3
 CACHERS_AT: Final = frozenset({72, 92})
 """Likewise."""
 CACHERS: Final = 3
+STREAM_WORKERS_AT: Final = frozenset({56, 66, 86})
+"""Of ``seed % 100``."""
+STREAM_WORKERS: Final = 3
 MIXERS_AT: Final = frozenset({1, 3, 5, 7, 9})
 MIXERS: Final = 3
 EVICTION_AT: Final = frozenset({3, 9})
@@ -62,6 +66,7 @@ def extra_clients(
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
     has_swappers = conditions == ANY and seed % 100 in SWAPPERS_AT
     has_cachers = conditions == ANY and seed % 100 in CACHERS_AT
+    has_stream_workers = conditions == ANY and seed % 100 in STREAM_WORKERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
     has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
     return [
@@ -73,6 +78,7 @@ def extra_clients(
         *range_clients(RANGERS if has_rangers else conditions.rangers, *of_run),
         *swapping_clients(SWAPPERS if has_swappers else conditions.swappers, *of_run),
         *caching_clients(CACHERS if has_cachers else conditions.cachers, *of_run),
+        *stream_job_clients(STREAM_WORKERS if has_stream_workers else conditions.stream_workers, *of_run),
         *mixing_clients(MIXERS if has_mixers else conditions.mixers, evicts(conditions, seed), *of_run),
         *working_clients(WORKERS if has_workers else conditions.workers, *of_run),
     ]
@@ -80,5 +86,5 @@ def extra_clients(
 
 def check_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
-    for check in (check_queue, check_stream, check_locks):
+    for check in (check_queue, check_stream, check_stream_jobs, check_locks):
         check(clients, clock, machine)

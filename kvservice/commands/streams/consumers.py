@@ -29,6 +29,14 @@ def bad_syntax(container: str, args: Args) -> RequestError:
     return RequestError(f"unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP.")
 
 
+def count_lookup(ctx: Context, key: bytes) -> None:
+    """Count a keyspace hit or miss, as Redis does for the commands with which consumers read, claim and acknowledge."""
+    if ctx.db.get(key) is None:
+        ctx.missed(key)
+    else:
+        ctx.hits += 1
+
+
 def group_of(stream: Stream | None, key: bytes, name: bytes, suffix: str = "") -> Group:
     """Return a group of the stream at a key. If there is none, raise NoGroup with ``suffix`` appended to its text."""
     group = None if stream is None else stream.groups.get(name)

@@ -11,7 +11,7 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import closed, found, opened
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.consumers import noted
+from kvservice.commands.streams.consumers import count_lookup, noted
 from kvservice.commands.streams.ids import id_of
 from kvservice.commands.streams.references import KEEPREF, POLICIES, cleared
 from kvservice.errors import RequestError
@@ -90,6 +90,7 @@ def xdelex(ctx: Context, args: Args) -> Reply:
 def xackdel(ctx: Context, args: Args) -> Reply:
     """Acknowledges entries for a group, and deletes them from the stream."""
     key = args[1]
+    count_lookup(ctx, key)
     stream = opened(ctx, key, Stream)
     policy, texts = _options_of(args, 3)
     group = stream.groups.get(args[2])

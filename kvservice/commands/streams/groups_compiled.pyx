@@ -2,8 +2,7 @@
 """The fast paths of a consumer's loop: XREADGROUP of the new entries of one stream, and XACK.
 
 Everything else goes to the Python fallbacks in reading_groups.py and pending.py: other arguments, new consumers, reads
-long enough to need pauses, groups with released entries or an index for CLAIM, and every
-error except WRONGTYPE.
+long enough to need pauses, groups with released entries or an index for CLAIM, and every error.
 
 Guarantees: the same replies, streams and accounting as the fallbacks.
 """
@@ -16,6 +15,7 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 
 from kvservice.commands.base.collections import found, opened
+from kvservice.errors import WrongType
 from kvservice.keyspace.pausing import PIECE
 from kvservice.protocol.reply import NULL_ARRAY, MapReply
 from kvservice.structures import Stream
@@ -140,6 +140,15 @@ cdef object _pop(object pending, object number):
 # -- the commands
 
 
+cdef object _group_at(object ctx, object key, object name):
+    """Return a group of the stream at a key, or None."""
+    try:
+        stream = found(ctx, key, Stream)
+    except WrongType:
+        return None
+    return None if stream is None else (<dict>stream.groups).get(name)
+
+
 def xreadgroup(ctx, args):
     """Answer, for some streams, what is new to a group, or what a consumer has not confirmed behind an id."""
     cdef Py_ssize_t at = 4, streams_at = len(args) - 3
@@ -161,8 +170,7 @@ def xreadgroup(ctx, args):
     if at != streams_at or not _is_word(args[at], "streams", 7) or args[at + 2] != b">":
         return _xreadgroup(ctx, args)
     key, name = args[at + 1], args[3]
-    stream = found(ctx, key, Stream)
-    group = None if stream is None else (<dict>stream.groups).get(args[2])
+    group = _group_at(ctx, key, args[2])
     if group is None or name not in <dict>group.consumers or group.by_time is not None:
         return _xreadgroup(ctx, args)
     # Opening lets a running snapshot save the stream first.
@@ -173,6 +181,7 @@ def xreadgroup(ctx, args):
     answer = replies_after(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
     if len(ids) > _piece:
         return _xreadgroup(ctx, args)
+    ctx.hits += 1
     if not ids:
         return NULL_ARRAY
     read = group.read
@@ -216,12 +225,12 @@ def xack(ctx, args):
         if entry_id is None:
             return _xack(ctx, args)
         ids.append(entry_id)
-    stream = opened(ctx, args[1], Stream)
-    group = (<dict>stream.groups).get(args[2])
-    if group is None:
-        return 0
-    if group.by_time is not None or group.released.n:
+    group = _group_at(ctx, args[1], args[2])
+    if group is None or group.by_time is not None or group.released.n:
         return _xack(ctx, args)
+    stream = opened(ctx, args[1], Stream)
+    group = (<dict>stream.groups)[args[2]]
+    ctx.hits += 1
     for entry_id in ids:
         delivery = _pop(group.pending, entry_id)
         if delivery is not None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.consumers import group_of, noted, one_more, quoted, seen
+from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each, pause
@@ -39,6 +39,7 @@ command = CommandGroup("stream")
 @command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", level=2, complexity=_OF_NAMED)
 def xack(ctx: Context, args: Args) -> Reply:
     """Confirms entries that a consumer got."""
+    count_lookup(ctx, args[1])
     stream = opened(ctx, args[1], Stream)
     group = stream.groups.get(args[2])
     if group is None:
@@ -204,6 +205,7 @@ class Claim:
 )  # fmt: skip
 def xclaim(ctx: Context, args: Args) -> Reply:
     """Gives pending entries to another consumer."""
+    count_lookup(ctx, args[1])
     stream = opened(ctx, args[1], Stream)
     group = group_of(stream, args[1], args[2])
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XCLAIM")
@@ -271,6 +273,7 @@ def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
 )  # fmt: skip
 def xautoclaim(ctx: Context, args: Args) -> Reply:
     """Gives entries that are pending for long to another consumer."""
+    count_lookup(ctx, args[1])
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = first_of(args[5])
     count, wants_ids = CLAIMED_COUNT, False

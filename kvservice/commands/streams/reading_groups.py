@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, cast
 from kvservice.commands.base.collections import found, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.claiming import claimed, may_be_claimed
-from kvservice.commands.streams.consumers import group_of, noted, one_more, seen
+from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, seen
 from kvservice.commands.streams.ids import answered, id_of, shown
 from kvservice.commands.streams.progress import note_read
 from kvservice.commands.streams.reading import (
@@ -114,6 +114,7 @@ if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_co
 
 def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
+    count_lookup(ctx, key)
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
     if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= CORRECTED_LEVEL):
         raise RequestError(NO_END.format(text.decode()))

@@ -402,7 +402,7 @@ class BlockedClients:
     def tidy(self) -> None:
         """End the waits of clients whose node is dead, whose stream has expired, or that have something to claim."""
         self._needed.check()
-        self._due_keys.check(self._timers.wall_clock_ms)
+        self._due_keys.check(self._timers.now())
         for incarnation, index in self._dead_nodes.among(self._table.lives):
             self._end_incarnation(incarnation, index)
 

@@ -1,10 +1,10 @@
 """Wakes the clients of this node that wait for time to pass: XREADGROUP with CLAIM, for an entry to become idle.
 
 No entry marks the moment at which that happens. So the node that has the clients checks their keys, and reports through
-the log those that are due. The blocked commands then run again, on every node and by the log's time, so a wrong clock
-here can only delay a client or cause a needless entry.
+the log those that are due. The blocked commands then run again, on every node and by the log's time. To decide what
+is due, this node adds the time that has passed here to the last timestamp, so its wall clock may be wrong.
 
-Guarantees: checking changes no state, and no check runs while a report is in flight.
+Guarantees: a client is woken within two checks. Checking changes no state, and waits for the last report.
 Leaves to the caller: calling ``check`` ten times a second.
 """
 
@@ -32,6 +32,8 @@ class DueKeys:
         self._internal = internal
         self._of_session: dict[Session, tuple[Sequence[bytes], Callable[[object, int], bool]]] = {}
         self._in_flight = 0
+        self._stamp_ms, self._stamp_seen_s = 0, 0.0
+        """The log's time at the last check, and when a check first saw it."""
 
     def add(self, session: Session, keys: Sequence[bytes], is_due: Callable[[object, int], bool]) -> None:
         """Note the keys of a client that begins to wait, and its test of a value at a time."""
@@ -41,13 +43,15 @@ class DueKeys:
         """Forget the keys of a client, if it had any."""
         self._of_session.pop(session, None)
 
-    def check(self, wall_clock_ms: Callable[[], int]) -> None:
-        """Report the awaited keys that are due."""
+    def check(self, now_s: float) -> None:
+        """Report the awaited keys that are due. ``now_s`` is the time of a monotonic clock."""
         if self._in_flight or not self._of_session:
             return
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
-        now_ms = max(wall_clock_ms(), stamp_ms)
+        if stamp_ms != self._stamp_ms:
+            self._stamp_ms, self._stamp_seen_s = stamp_ms, now_s
+        now_ms = stamp_ms + int(1000 * (now_s - self._stamp_seen_s))
         waits = machine.tables.of(BlockedClientTable)
         due: dict[int, dict[bytes, None]] = {}
         for session, (keys, is_due) in self._of_session.items():

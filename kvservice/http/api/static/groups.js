@@ -15,11 +15,12 @@ const CONSUMER_COLUMNS = [
   ["Pending", (consumer) => count(consumer.pending), "number"],
   ["Idle", (consumer) => duration(consumer.idle / 1000), "number"],
 ];
+// XNACK takes the owner and the idle time from an entry, and with FATAL sets the highest delivery count.
 const PENDING_COLUMNS = [
   ["ID", ([id]) => mono(id), "wide"],
-  ["Consumer", ([, consumer]) => shown(consumer)],
-  ["Idle", ([, , idleMs]) => duration(idleMs / 1000), "number"],
-  ["Deliveries", ([, , , deliveries]) => count(deliveries), "number"],
+  ["Consumer", ([, consumer, idleMs]) => (idleMs < 0 ? h("span.soft", null, "released") : shown(consumer))],
+  ["Idle", ([, , idleMs]) => (idleMs < 0 ? "" : duration(idleMs / 1000)), "number"],
+  ["Deliveries", ([, , , deliveries]) => (Number.isSafeInteger(deliveries) ? count(deliveries) : "fatal"), "number"],
 ];
 
 // Returns { rows } or { error }. The commands need different permissions, so each may be refused on its own.

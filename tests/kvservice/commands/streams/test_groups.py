@@ -9,7 +9,7 @@ import pytest
 from kvservice.commands.streams import pending, reading_groups
 from kvservice.errors import RedanError
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
-from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
+from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, MapReply, Reply
 from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
 from persistence.compiled import load
@@ -167,6 +167,8 @@ def usual_call(chance: Random, added: int) -> str:
         f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
         f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
         f"XTRIM s MINID 1-{added // 4}", "XREADGROUP GROUP g ann COUNT STREAMS s >",
+        f"XREADGROUP GROUP g {name} COUNT 2 CLAIM 9 STREAMS t >", "XACK none g 1-1", "XACK text g 1-1",
+        "XREADGROUP GROUP g ann STREAMS text >", f"XNACK s g FAIL IDS 1 {entry} FORCE",
     ]  # fmt: skip
     acked = " ".join(f"1-{number}" for number in range(max(1, added - chance.randint(1, 150)), added + 1))
     usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
@@ -182,6 +184,7 @@ def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
     chance, added = Random(seed), 0
     for ours, _ in sides:
         ours.say("XGROUP CREATE s g 0 MKSTREAM")
+        ours.say("SET text 1")
     for _ in range(500):
         numbers = range(added + 1, added + 1 + chance.choice([0, 0, 0, 1, 3, 30]))
         added += len(numbers)
@@ -200,5 +203,8 @@ def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
             groups = [group for stream in streams for group in stream.groups.values()]
             owners = [[*each.pending] for group in groups for each in group.consumers.values()]
             accounts = [(stream.digest(), stream.cost, len(stream)) for stream in streams]
-            states.append((type(reply), reply, db.changes, db.bytes_used, accounts, owners))
+            orders = [([*group.released], [*(group.by_time or ())]) for group in groups]
+            lookups = ours.context.hits, ours.context.misses
+            shown = reply.cause.args if isinstance(reply, ErrorReply) else reply
+            states.append((type(reply), shown, db.changes, db.bytes_used, accounts, owners, orders, lookups))
         assert states[0] == states[1], args

@@ -146,6 +146,9 @@ test("a stream shows its groups with their lag, consumers and pending entries", 
   await command("XDEL", "jobs", "1790000000100-0");
   await click("Reload");
   await row("mailers unknown 70");
+  await command("XNACK", "jobs", "billing", "FATAL", "IDS", 1, "1790000000002-0");
+  await click("billing");
+  await row(/^1790000000002-0 released\s+fatal/);
 });
 
 test("commands run, and their replies stay text", async () => {

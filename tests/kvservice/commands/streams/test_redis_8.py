@@ -1,0 +1,187 @@
+"""The streams of Redis 8: what a real server cannot show, such as the log's time, feature levels and snapshots."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.streams.producers import content_id
+from kvservice.keyspace.pausing import Sliced
+from kvservice.keyspace.values import cost_of, key_cost
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.reply import NULL_ARRAY, ErrorReply
+from kvservice.state_machine.tables.registry import FeatureLevel
+from kvservice.structures import Stream
+from tests.harness.inprocess import START_MS, InProcess
+from tests.harness.resp2 import encode_reply
+from tests.kvservice.commands.streams.test_beside_redis_8 import FUTURE_MS, some_call
+
+BAD_ID = b"-ERR Invalid stream ID specified as stream command argument\r\n"
+SYNTAX = b"-ERR syntax error\r\n"
+
+
+@pytest.fixture
+def ours() -> InProcess:
+    """Three entries that ann has read."""
+    server = InProcess()
+    for line in ("XADD s 1 n 1", "XADD s 2 n 2", "XADD s 3 n 3", "XGROUP CREATE s g 0"):
+        server.say(line)
+    server.say("XREADGROUP GROUP g ann STREAMS s >")
+    return server
+
+
+def stream_in(server: InProcess, key: bytes = b"s") -> Stream:
+    return server.databases[0].get(key)
+
+
+def claimed(server: InProcess, options: str) -> list[tuple]:
+    reply = server.say(f"XREADGROUP GROUP g bob {options} STREAMS s >")
+    return [] if reply is NULL_ARRAY else [(entry, idle_ms, times) for entry, _, idle_ms, times in reply[1]]
+
+
+def test_an_idempotent_id_expires_by_the_time_of_the_log(ours: InProcess) -> None:
+    ours.say("XCFGSET s IDMP-DURATION 2")
+    first = ours.say("XADD s IDMP p i * n 4")
+    ours.pass_ms(1999)
+    assert ours.say("XADD s IDMP p i * n 4") == first
+    assert ours.say("XINFO STREAM s")[b"iids-tracked"] == 1
+    ours.pass_ms(1)
+    about = ours.say("XINFO STREAM s")
+    assert [about[name] for name in (b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")] == [
+        0,
+        0,
+        1,
+        1,
+    ]
+    assert ours.say("XADD s IDMP p i * n 4") == b"%d-0" % (START_MS + 2000)
+
+
+def test_producers_that_come_and_go_take_bounded_memory(ours: InProcess) -> None:
+    for number in range(1000):
+        ours.say(f"XADD s IDMP steady {number} MAXLEN 1 * n 1")
+        ours.say(f"XADD s IDMP p{number} i MAXLEN 1 * n 1")
+        ours.pass_ms(10_000)
+    assert [len(ids) for _, ids in stream_in(ours).idempotence.producers()] == [1] * 9 + [10, 1]
+
+
+def test_a_stream_takes_its_first_settings_from_the_cluster(ours: InProcess) -> None:
+    ours.context.thresholds.stream_idmp_maxsize = 1
+    assert len({ours.say(f"XADD s IDMP p {name} * n 1") for name in "aaba"}) == 3
+
+
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [("f v", "6e95729ee727f0814aedffba55730079"), ("g w f v", "845d09935adce8c49c7b239550de2bcd")],
+)
+def test_idmpauto_derives_the_id_that_redis_8_8_stores(texts: str, expected: str) -> None:
+    assert content_id(texts.encode().split()).hex() == expected
+
+
+def test_xinfo_has_the_fields_of_redis_8_only_for_a_stream_that_uses_them(ours: InProcess) -> None:
+    plain = ours.say("XINFO STREAM s FULL")
+    assert b"idmp-duration" not in plain
+    assert b"nacked-count" not in plain[b"groups"][0]
+    ours.say("XNACK s g FAIL IDS 1 1")
+    ours.say("XCFGSET s IDMP-DURATION 100")
+    newer = ours.say("XINFO STREAM s FULL")
+    assert (newer[b"idmp-duration"], newer[b"groups"][0][b"nacked-count"]) == (100, 1)
+
+
+def test_claim_takes_released_entries_then_the_longest_idle_then_new_ones(ours: InProcess) -> None:
+    ours.pass_ms(50)
+    ours.say("XCLAIM s g eve 0 1")
+    ours.say("XADD s 4 n 4")
+    ours.pass_ms(50)
+    ours.say("XNACK s g SILENT IDS 1 3")
+    assert claimed(ours, "CLAIM 101 COUNT 1") == [(b"3-0", START_MS + 100, 0)]
+    assert claimed(ours, "CLAIM 50") == [(b"2-0", 100, 1), (b"1-0", 50, 2), (b"4-0", 0, 0)]
+    assert claimed(ours, "CLAIM 1") == []
+
+
+def test_an_id_that_was_trimmed_and_is_added_again_can_be_claimed(ours: InProcess) -> None:
+    ours.say("XTRIM s MAXLEN 0")
+    assert claimed(ours, "CLAIM 0") == []
+    ours.say("XSETID s 1")
+    ours.say("XADD s 2 n again")
+    assert claimed(ours, "CLAIM 0") == [(b"2-0", 0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("line", "as_released"),
+    [
+        ("XADD s KEEPREF * n 1", BAD_ID),
+        ("XADD s MAXLEN 1 DELREF * n 1", BAD_ID),
+        ("XADD s IDMP p i * n 1", BAD_ID),
+        ("XADD s idmpauto p * n 1", BAD_ID),
+        ("XTRIM s MAXLEN 1 ACKED", SYNTAX),
+        ("XREADGROUP GROUP g bob CLAIM 0 STREAMS s >", SYNTAX),
+        ("XREAD STREAMS s +", BAD_ID),
+    ],
+)
+def test_a_new_option_needs_level_3_and_is_an_unknown_word_before(ours: InProcess, line: str, as_released: bytes):
+    args, before = line.encode().split(), stream_in(ours).digest()
+    assert TABLE.spec_for(args).level_for(args) == 3
+    ours.context.tables.of(FeatureLevel).value = 2
+    assert encode_reply(ours.say(line)) == as_released
+    assert stream_in(ours).digest() == before
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "XADD ACKED * IDMP KEEPREF",
+        "XADD s MAXLEN 1 1-1 IDMPAUTO p",
+        "XREADGROUP GROUP CLAIM 1 STREAMS + >",
+        "XADD",
+        "XTRIM s",
+    ],
+)
+def test_keys_and_values_that_look_like_new_options_need_no_new_level(line: str) -> None:
+    args = line.encode().split()
+    assert TABLE.find(args[0]).level_for(args) == 2
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) -> None:
+    """A loaded stream has no index for CLAIM, and a copy shares its blocks and producers."""
+    chance, running, loaded = Random(seed), InProcess(), InProcess()
+    for line in (f"XADD s {FUTURE_MS}-0 f 0", "XGROUP CREATE s g 0", "XGROUP CREATE s h 0"):
+        running.say(line)
+    for _ in range(400):
+        stream = stream_in(running)
+        pieces, copy, again = stream.items(), stream.copy(), Stream()
+        for first in range(0, len(stream), 7):
+            again.extend(stream.items(first, 7))
+        loaded.databases[0].set(b"s", again)
+        call = some_call(chance, stream.last_id & 0xFFFF)
+        if chance.random() < 0.2:
+            call = b"XREADGROUP GROUP g ann COUNT 2 CLAIM %d STREAMS s >" % chance.randrange(40)
+            call = call.split()
+        assert running.send([call]) == loaded.send([call]), call
+        assert (again.items(), again.digest(), again.cost) == (stream.items(), stream.digest(), stream.cost), call
+        assert running.databases[0].bytes_used == key_cost(b"s") + cost_of(stream), call
+        assert copy.items() == pieces, call
+        running.pass_ms(chance.randrange(3))
+        loaded.set_now(running.clock.now_ms)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "XTRIM s MAXLEN 0 DELREF", "XADD s ACKED MAXLEN 0 * n 1", "XREADGROUP GROUP g bob CLAIM 0 COUNT 1 STREAMS s >",
+        "XACKDEL s g IDS {}", "XDELEX s DELREF IDS {}", "XNACK s g FAIL IDS {}",
+    ],
+)  # fmt: skip
+def test_a_long_command_pauses(ours: InProcess, line: str) -> None:
+    count = 5000
+    for number in range(4, count + 1):
+        ours.run(b"XADD", b"s", number, b"n", b"1")
+    ours.say("XREADGROUP GROUP g ann STREAMS s >")
+    line = line.format(" ".join(map(str, [count, *range(1, count + 1)])))
+    slices, replies = Sliced(lambda: True), []
+    pauses = int(slices.begin(lambda: replies.append(ours.say(line))))
+    while not replies:
+        pauses += slices.resume()
+    assert not isinstance(replies[0], ErrorReply)
+    assert pauses >= 9

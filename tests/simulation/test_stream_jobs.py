@@ -1,0 +1,37 @@
+"""A job queue on a stream of Redis 8 has one entry for each job, through failovers, snapshots and an upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.streams import trimming
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.report import simulate
+from kvservice.simulation.stream_jobs import DELIVERY, ONE_ENTRY, Worker
+from kvservice.simulation.world import World
+from kvservice.structures.idempotence import Idempotence
+
+JOBS = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, stream_workers=3)
+
+
+@pytest.mark.parametrize("first_level", [None, 2])
+def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) -> None:
+    world = World(1, JOBS._replace(first_level=first_level))
+    world.run(30.0)
+    jobs = next(client.jobs for client in world.clients if isinstance(client, Worker))
+    assert min(jobs.retries, jobs.claims, len(jobs.finished)) > 0
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "planted", "rule"),
+    [
+        (Idempotence, "entry_of", lambda *_: None, ONE_ENTRY),
+        (Idempotence, "load", lambda *_: None, ""),
+        (trimming, "cleared", lambda *_: True, DELIVERY),
+    ],
+    ids=["ids are ignored", "a snapshot loses the ids", "ACKED trims pending entries"],
+)
+def test_a_planted_bug_is_found(owner: object, name: str, planted: object, rule: str, monkeypatch) -> None:
+    monkeypatch.setattr(owner, name, planted)
+    failures = (simulate(seed, 15.0, JOBS).failure for seed in range(1, 20))
+    assert next(filter(None, failures)).reason.startswith(rule)
