@@ -2,7 +2,7 @@
 """The fast paths of a consumer's loop: XREADGROUP of the new entries of one stream, and XACK.
 
 Everything else goes to the Python fallbacks in reading_groups.py and pending.py: other arguments, new consumers, reads
-long enough to need pauses, groups with released entries or an index for CLAIM, and every error.
+long enough to need pauses, groups with an index for CLAIM, XACK in a group with released entries, and every error.
 
 Guarantees: the same replies, streams and accounting as the fallbacks.
 """
