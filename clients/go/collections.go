@@ -43,14 +43,7 @@ func (c *Client) HashGet(ctx context.Context, key, field string) ([]byte, bool, 
 func (c *Client) HashGetMany(ctx context.Context, key string, fields ...string) ([][]byte, error) {
 	request := &kvv1.HashGetRequest{Database: c.options.database, Key: []byte(key), Fields: encoded(fields)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.HashGet, request)
-	if err != nil {
-		return nil, err
-	}
-	values := make([][]byte, len(response.GetLookups()))
-	for position, lookup := range response.GetLookups() {
-		values[position] = lookup.Value
-	}
-	return values, nil
+	return foundValues(response.GetLookups()), err
 }
 
 // HashGetAll returns all fields of a hash, read in one step.

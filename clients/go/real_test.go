@@ -139,6 +139,31 @@ func TestManyKeysScansAndPipelinesOnRealNodes(t *testing.T) {
 	}
 }
 
+func TestExpiringFieldsOnRealNodes(t *testing.T) {
+	client, ctx := real(t), t.Context()
+	fields := map[string][]byte{"a": []byte("1"), "b": []byte("2"), "c": []byte("3")}
+	set, err := client.HashSetWithExpiry(ctx, "e", fields, redan.TTL(time.Hour))
+	check(t, err)
+	again, err := client.HashSetWithExpiry(ctx, "e", fields, redan.KeepTTL(), redan.IfAbsent())
+	check(t, err)
+	persisted, err := client.HashPersist(ctx, "e", "b", "none")
+	check(t, err)
+	expiring, err := client.HashExpire(ctx, "e", 5*time.Hour, "a")
+	check(t, err)
+	same(t, []any{set, again, persisted, expiring}, []any{true, false, []bool{true, false}, []bool{true}})
+	values, err := client.HashGetAndExpire(ctx, "e", redan.Forever, "c", "none")
+	check(t, err)
+	same(t, values, [][]byte{[]byte("3"), nil})
+	ttls, err := client.HashTTLs(ctx, "e", "a", "b", "c", "none")
+	check(t, err)
+	same(t, []any{len(ttls), ttls["a"] > time.Hour, ttls["b"], ttls["c"]}, []any{3, true, redan.Forever, redan.Forever})
+	_, err = client.HashExpireAt(ctx, "e", time.Unix(1, 0), "a")
+	check(t, err)
+	values, err = client.HashGetAndDelete(ctx, "e", "a", "b")
+	check(t, err)
+	same(t, values, [][]byte{nil, []byte("2")})
+}
+
 func TestHashesAndListsOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	added, err := client.HashSet(ctx, "h", map[string][]byte{"a": []byte("1"), "\xff": []byte("x")})

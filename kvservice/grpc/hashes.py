@@ -7,6 +7,8 @@ Reference: redan/kv/v1/kv.proto.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import (
@@ -21,11 +23,21 @@ from kvservice.grpc.commands import (
 )
 from kvservice.grpc.scan_members import read_members
 from kvservice.grpc.status import InvalidField
+from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
 
 
+def check_entries(entries: Iterable[kv_pb2.FieldValue], config: Config) -> list[bytes]:
+    """Return fields and values in turn. Raise InvalidField if there are none or too many, or one is too long."""
+    pairs = [text for entry in entries for text in (entry.field, entry.value)]
+    check_values(pairs[::2], "entries", config)
+    for position, value in enumerate(pairs[1::2]):
+        check_value(value, f"entries[{position}].value", config)
+    return pairs
+
+
 class HashCalls:
-    """The calls of KVService whose names begin with Hash."""
+    """The calls of KVService for hashes, except those in grpc/hash_expiry."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -34,10 +46,7 @@ class HashCalls:
     async def set(self, request: kv_pb2.HashSetRequest, context: CallContext) -> kv_pb2.HashSetResponse:
         """HSET or HSETNX."""
         key = check_key(request.key, "key", self._config)
-        pairs = [text for entry in request.entries for text in (entry.field, entry.value)]
-        check_values(pairs[::2], "entries", self._config)
-        for position, value in enumerate(pairs[1::2]):
-            check_value(value, f"entries[{position}].value", self._config)
+        pairs = check_entries(request.entries, self._config)
         if request.if_absent and len(pairs) != 2:
             raise InvalidField("if_absent", "goes with one entry only")
         command = b"HSETNX" if request.if_absent else b"HSET"

@@ -44,6 +44,7 @@ from kvservice.grpc.convert import UNREAD, ReplyDropped
 from kvservice.grpc.fast_path import FastPath
 from kvservice.grpc.front_context import ending_of
 from kvservice.grpc.front_server import FrontServer, as_server, is_built
+from kvservice.grpc.hash_expiry import HashExpiryCalls
 from kvservice.grpc.hashes import HashCalls
 from kvservice.grpc.health import HealthService, NodeHealth
 from kvservice.grpc.kv import KeyValueService
@@ -264,6 +265,7 @@ def _key_value_calls(
     gate: Gate, service: KeyValueService, change_feed: ChangeFeedService, backend: Backend
 ) -> Mapping[str, Any]:
     """Return a handler factory for each method of KVService."""
+    hash_expiry = HashExpiryCalls(backend)
     hashes, lists, sets, sorted_sets = (
         HashCalls(backend),
         ListCalls(backend),
@@ -289,6 +291,11 @@ def _key_value_calls(
         "HashDelete": hashes.delete,
         "HashIncrement": hashes.increment,
         "HashScan": hashes.scan,
+        "HashExpire": hash_expiry.expire,
+        "HashTtl": hash_expiry.ttl,
+        "HashSetWithExpiry": hash_expiry.set_with_expiry,
+        "HashGetAndExpire": hash_expiry.get_and_expire,
+        "HashGetAndDelete": hash_expiry.get_and_delete,
         "ListPush": lists.push,
         "ListPop": lists.pop,
         "ListMove": lists.move,

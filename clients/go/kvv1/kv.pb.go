@@ -3356,6 +3356,921 @@ func (x *HashScanResponse) GetNextPageToken() string {
 	return ""
 }
 
+// Asks to change the expiry times of fields.
+type HashExpireRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Database to write to.
+	Database uint32 `protobuf:"varint,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The key of the hash.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The fields, at least one.
+	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The new expiry time; one of these is required.
+	//
+	// Types that are valid to be assigned to Expiry:
+	//
+	//	*HashExpireRequest_Ttl
+	//	*HashExpireRequest_ExpireAt
+	//	*HashExpireRequest_Persist
+	Expiry isHashExpireRequest_Expiry `protobuf_oneof:"expiry"`
+	// The condition on each field's current expiry time. Cannot be combined with persist.
+	Condition ExpireCondition `protobuf:"varint,7,opt,name=condition,proto3,enum=redan.kv.v1.ExpireCondition" json:"condition,omitempty"`
+	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashExpireRequest) Reset() {
+	*x = HashExpireRequest{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashExpireRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashExpireRequest) ProtoMessage() {}
+
+func (x *HashExpireRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashExpireRequest.ProtoReflect.Descriptor instead.
+func (*HashExpireRequest) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *HashExpireRequest) GetDatabase() uint32 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *HashExpireRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HashExpireRequest) GetFields() [][]byte {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *HashExpireRequest) GetExpiry() isHashExpireRequest_Expiry {
+	if x != nil {
+		return x.Expiry
+	}
+	return nil
+}
+
+func (x *HashExpireRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashExpireRequest_Ttl); ok {
+			return x.Ttl
+		}
+	}
+	return nil
+}
+
+func (x *HashExpireRequest) GetExpireAt() *timestamppb.Timestamp {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashExpireRequest_ExpireAt); ok {
+			return x.ExpireAt
+		}
+	}
+	return nil
+}
+
+func (x *HashExpireRequest) GetPersist() bool {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashExpireRequest_Persist); ok {
+			return x.Persist
+		}
+	}
+	return false
+}
+
+func (x *HashExpireRequest) GetCondition() ExpireCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return ExpireCondition_EXPIRE_CONDITION_UNSPECIFIED
+}
+
+func (x *HashExpireRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+type isHashExpireRequest_Expiry interface {
+	isHashExpireRequest_Expiry()
+}
+
+type HashExpireRequest_Ttl struct {
+	// A time to live, greater than zero and rounded up to whole milliseconds.
+	Ttl *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3,oneof"`
+}
+
+type HashExpireRequest_ExpireAt struct {
+	// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+	ExpireAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expire_at,json=expireAt,proto3,oneof"`
+}
+
+type HashExpireRequest_Persist struct {
+	// If true, remove the expiry times.
+	Persist bool `protobuf:"varint,6,opt,name=persist,proto3,oneof"`
+}
+
+func (*HashExpireRequest_Ttl) isHashExpireRequest_Expiry() {}
+
+func (*HashExpireRequest_ExpireAt) isHashExpireRequest_Expiry() {}
+
+func (*HashExpireRequest_Persist) isHashExpireRequest_Expiry() {}
+
+// Reports which expiry times were changed.
+type HashExpireResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responding node and its log position.
+	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// For each field of the request, in its order: whether it exists, the condition was true and, with persist, it had an
+	// expiry time.
+	Applied       []bool `protobuf:"varint,2,rep,packed,name=applied,proto3" json:"applied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashExpireResponse) Reset() {
+	*x = HashExpireResponse{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashExpireResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashExpireResponse) ProtoMessage() {}
+
+func (x *HashExpireResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashExpireResponse.ProtoReflect.Descriptor instead.
+func (*HashExpireResponse) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *HashExpireResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HashExpireResponse) GetApplied() []bool {
+	if x != nil {
+		return x.Applied
+	}
+	return nil
+}
+
+// Asks for the times to live of fields.
+type HashTtlRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Database to read from.
+	Database uint32 `protobuf:"varint,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The key of the hash.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The fields, at least one.
+	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The consistency of the read.
+	ReadMode      ReadMode `protobuf:"varint,14,opt,name=read_mode,json=readMode,proto3,enum=redan.kv.v1.ReadMode" json:"read_mode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashTtlRequest) Reset() {
+	*x = HashTtlRequest{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashTtlRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashTtlRequest) ProtoMessage() {}
+
+func (x *HashTtlRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashTtlRequest.ProtoReflect.Descriptor instead.
+func (*HashTtlRequest) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *HashTtlRequest) GetDatabase() uint32 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *HashTtlRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HashTtlRequest) GetFields() [][]byte {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *HashTtlRequest) GetReadMode() ReadMode {
+	if x != nil {
+		return x.ReadMode
+	}
+	return ReadMode_READ_MODE_UNSPECIFIED
+}
+
+// A field's time to live.
+type FieldTtl struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the field exists.
+	Exists bool `protobuf:"varint,1,opt,name=exists,proto3" json:"exists,omitempty"`
+	// Time until the field expires; absent if the field does not exist or never expires.
+	Ttl           *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldTtl) Reset() {
+	*x = FieldTtl{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldTtl) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldTtl) ProtoMessage() {}
+
+func (x *FieldTtl) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldTtl.ProtoReflect.Descriptor instead.
+func (*FieldTtl) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *FieldTtl) GetExists() bool {
+	if x != nil {
+		return x.Exists
+	}
+	return false
+}
+
+func (x *FieldTtl) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+// The times to live of some fields.
+type HashTtlResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responding node and its log position.
+	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// One for each field of the request, in its order.
+	Ttls          []*FieldTtl `protobuf:"bytes,2,rep,name=ttls,proto3" json:"ttls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashTtlResponse) Reset() {
+	*x = HashTtlResponse{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashTtlResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashTtlResponse) ProtoMessage() {}
+
+func (x *HashTtlResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashTtlResponse.ProtoReflect.Descriptor instead.
+func (*HashTtlResponse) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *HashTtlResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HashTtlResponse) GetTtls() []*FieldTtl {
+	if x != nil {
+		return x.Ttls
+	}
+	return nil
+}
+
+// Asks to set fields of a hash and their expiry time.
+type HashSetWithExpiryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Database to write to.
+	Database uint32 `protobuf:"varint,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The key of the hash.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// Fields and values, at least one. If a field appears twice, the last value wins.
+	Entries []*FieldValue `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
+	// The new expiry time; one of these is required.
+	//
+	// Types that are valid to be assigned to Expiry:
+	//
+	//	*HashSetWithExpiryRequest_Ttl
+	//	*HashSetWithExpiryRequest_ExpireAt
+	//	*HashSetWithExpiryRequest_KeepTtl
+	Expiry isHashSetWithExpiryRequest_Expiry `protobuf_oneof:"expiry"`
+	// The condition for the write, which is about the fields: none of them exists, or all of them exist.
+	Condition SetCondition `protobuf:"varint,7,opt,name=condition,proto3,enum=redan.kv.v1.SetCondition" json:"condition,omitempty"`
+	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashSetWithExpiryRequest) Reset() {
+	*x = HashSetWithExpiryRequest{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashSetWithExpiryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashSetWithExpiryRequest) ProtoMessage() {}
+
+func (x *HashSetWithExpiryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashSetWithExpiryRequest.ProtoReflect.Descriptor instead.
+func (*HashSetWithExpiryRequest) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *HashSetWithExpiryRequest) GetDatabase() uint32 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *HashSetWithExpiryRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryRequest) GetEntries() []*FieldValue {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryRequest) GetExpiry() isHashSetWithExpiryRequest_Expiry {
+	if x != nil {
+		return x.Expiry
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashSetWithExpiryRequest_Ttl); ok {
+			return x.Ttl
+		}
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryRequest) GetExpireAt() *timestamppb.Timestamp {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashSetWithExpiryRequest_ExpireAt); ok {
+			return x.ExpireAt
+		}
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryRequest) GetKeepTtl() bool {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashSetWithExpiryRequest_KeepTtl); ok {
+			return x.KeepTtl
+		}
+	}
+	return false
+}
+
+func (x *HashSetWithExpiryRequest) GetCondition() SetCondition {
+	if x != nil {
+		return x.Condition
+	}
+	return SetCondition_SET_CONDITION_UNSPECIFIED
+}
+
+func (x *HashSetWithExpiryRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+type isHashSetWithExpiryRequest_Expiry interface {
+	isHashSetWithExpiryRequest_Expiry()
+}
+
+type HashSetWithExpiryRequest_Ttl struct {
+	// A time to live, greater than zero and rounded up to whole milliseconds.
+	Ttl *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3,oneof"`
+}
+
+type HashSetWithExpiryRequest_ExpireAt struct {
+	// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+	ExpireAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expire_at,json=expireAt,proto3,oneof"`
+}
+
+type HashSetWithExpiryRequest_KeepTtl struct {
+	// If true, each field keeps its current expiry time.
+	KeepTtl bool `protobuf:"varint,6,opt,name=keep_ttl,json=keepTtl,proto3,oneof"`
+}
+
+func (*HashSetWithExpiryRequest_Ttl) isHashSetWithExpiryRequest_Expiry() {}
+
+func (*HashSetWithExpiryRequest_ExpireAt) isHashSetWithExpiryRequest_Expiry() {}
+
+func (*HashSetWithExpiryRequest_KeepTtl) isHashSetWithExpiryRequest_Expiry() {}
+
+// Reports whether the fields were set.
+type HashSetWithExpiryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responding node and its log position.
+	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Whether the condition was true. Either all fields were set, or none.
+	Applied       bool `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashSetWithExpiryResponse) Reset() {
+	*x = HashSetWithExpiryResponse{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashSetWithExpiryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashSetWithExpiryResponse) ProtoMessage() {}
+
+func (x *HashSetWithExpiryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashSetWithExpiryResponse.ProtoReflect.Descriptor instead.
+func (*HashSetWithExpiryResponse) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *HashSetWithExpiryResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HashSetWithExpiryResponse) GetApplied() bool {
+	if x != nil {
+		return x.Applied
+	}
+	return false
+}
+
+// Asks for fields of a hash, and to change their expiry times.
+type HashGetAndExpireRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Database to write to.
+	Database uint32 `protobuf:"varint,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The key of the hash.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The fields, at least one.
+	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The new expiry time; one of these is required.
+	//
+	// Types that are valid to be assigned to Expiry:
+	//
+	//	*HashGetAndExpireRequest_Ttl
+	//	*HashGetAndExpireRequest_ExpireAt
+	//	*HashGetAndExpireRequest_Persist
+	Expiry isHashGetAndExpireRequest_Expiry `protobuf_oneof:"expiry"`
+	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashGetAndExpireRequest) Reset() {
+	*x = HashGetAndExpireRequest{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashGetAndExpireRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashGetAndExpireRequest) ProtoMessage() {}
+
+func (x *HashGetAndExpireRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashGetAndExpireRequest.ProtoReflect.Descriptor instead.
+func (*HashGetAndExpireRequest) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *HashGetAndExpireRequest) GetDatabase() uint32 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *HashGetAndExpireRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireRequest) GetFields() [][]byte {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireRequest) GetExpiry() isHashGetAndExpireRequest_Expiry {
+	if x != nil {
+		return x.Expiry
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashGetAndExpireRequest_Ttl); ok {
+			return x.Ttl
+		}
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireRequest) GetExpireAt() *timestamppb.Timestamp {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashGetAndExpireRequest_ExpireAt); ok {
+			return x.ExpireAt
+		}
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireRequest) GetPersist() bool {
+	if x != nil {
+		if x, ok := x.Expiry.(*HashGetAndExpireRequest_Persist); ok {
+			return x.Persist
+		}
+	}
+	return false
+}
+
+func (x *HashGetAndExpireRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+type isHashGetAndExpireRequest_Expiry interface {
+	isHashGetAndExpireRequest_Expiry()
+}
+
+type HashGetAndExpireRequest_Ttl struct {
+	// A time to live, greater than zero and rounded up to whole milliseconds.
+	Ttl *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3,oneof"`
+}
+
+type HashGetAndExpireRequest_ExpireAt struct {
+	// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+	ExpireAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=expire_at,json=expireAt,proto3,oneof"`
+}
+
+type HashGetAndExpireRequest_Persist struct {
+	// If true, remove the expiry times.
+	Persist bool `protobuf:"varint,6,opt,name=persist,proto3,oneof"`
+}
+
+func (*HashGetAndExpireRequest_Ttl) isHashGetAndExpireRequest_Expiry() {}
+
+func (*HashGetAndExpireRequest_ExpireAt) isHashGetAndExpireRequest_Expiry() {}
+
+func (*HashGetAndExpireRequest_Persist) isHashGetAndExpireRequest_Expiry() {}
+
+// The values of the fields whose expiry times were changed.
+type HashGetAndExpireResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responding node and its log position.
+	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// One for each field of the request, in its order.
+	Lookups       []*Lookup `protobuf:"bytes,2,rep,name=lookups,proto3" json:"lookups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashGetAndExpireResponse) Reset() {
+	*x = HashGetAndExpireResponse{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashGetAndExpireResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashGetAndExpireResponse) ProtoMessage() {}
+
+func (x *HashGetAndExpireResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashGetAndExpireResponse.ProtoReflect.Descriptor instead.
+func (*HashGetAndExpireResponse) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *HashGetAndExpireResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HashGetAndExpireResponse) GetLookups() []*Lookup {
+	if x != nil {
+		return x.Lookups
+	}
+	return nil
+}
+
+// Asks for fields of a hash, and to remove them.
+type HashGetAndDeleteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Database to remove from.
+	Database uint32 `protobuf:"varint,1,opt,name=database,proto3" json:"database,omitempty"`
+	// The key of the hash.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The fields, at least one.
+	Fields [][]byte `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashGetAndDeleteRequest) Reset() {
+	*x = HashGetAndDeleteRequest{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashGetAndDeleteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashGetAndDeleteRequest) ProtoMessage() {}
+
+func (x *HashGetAndDeleteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashGetAndDeleteRequest.ProtoReflect.Descriptor instead.
+func (*HashGetAndDeleteRequest) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *HashGetAndDeleteRequest) GetDatabase() uint32 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *HashGetAndDeleteRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *HashGetAndDeleteRequest) GetFields() [][]byte {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *HashGetAndDeleteRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+// The values of the removed fields.
+type HashGetAndDeleteResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responding node and its log position.
+	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// One for each field of the request, in its order.
+	Lookups       []*Lookup `protobuf:"bytes,2,rep,name=lookups,proto3" json:"lookups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashGetAndDeleteResponse) Reset() {
+	*x = HashGetAndDeleteResponse{}
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashGetAndDeleteResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashGetAndDeleteResponse) ProtoMessage() {}
+
+func (x *HashGetAndDeleteResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashGetAndDeleteResponse.ProtoReflect.Descriptor instead.
+func (*HashGetAndDeleteResponse) Descriptor() ([]byte, []int) {
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *HashGetAndDeleteResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *HashGetAndDeleteResponse) GetLookups() []*Lookup {
+	if x != nil {
+		return x.Lookups
+	}
+	return nil
+}
+
 // Asks to put values into a list.
 type ListPushRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3377,7 +4292,7 @@ type ListPushRequest struct {
 
 func (x *ListPushRequest) Reset() {
 	*x = ListPushRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +4304,7 @@ func (x *ListPushRequest) String() string {
 func (*ListPushRequest) ProtoMessage() {}
 
 func (x *ListPushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +4317,7 @@ func (x *ListPushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPushRequest.ProtoReflect.Descriptor instead.
 func (*ListPushRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListPushRequest) GetDatabase() uint32 {
@@ -3460,7 +4375,7 @@ type ListPushResponse struct {
 
 func (x *ListPushResponse) Reset() {
 	*x = ListPushResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +4387,7 @@ func (x *ListPushResponse) String() string {
 func (*ListPushResponse) ProtoMessage() {}
 
 func (x *ListPushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +4400,7 @@ func (x *ListPushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPushResponse.ProtoReflect.Descriptor instead.
 func (*ListPushResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListPushResponse) GetHeader() *ResponseHeader {
@@ -3526,7 +4441,7 @@ type ListPopRequest struct {
 
 func (x *ListPopRequest) Reset() {
 	*x = ListPopRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +4453,7 @@ func (x *ListPopRequest) String() string {
 func (*ListPopRequest) ProtoMessage() {}
 
 func (x *ListPopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +4466,7 @@ func (x *ListPopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPopRequest.ProtoReflect.Descriptor instead.
 func (*ListPopRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListPopRequest) GetDatabase() uint32 {
@@ -3611,7 +4526,7 @@ type ListPopResponse struct {
 
 func (x *ListPopResponse) Reset() {
 	*x = ListPopResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[42]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +4538,7 @@ func (x *ListPopResponse) String() string {
 func (*ListPopResponse) ProtoMessage() {}
 
 func (x *ListPopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[42]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +4551,7 @@ func (x *ListPopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPopResponse.ProtoReflect.Descriptor instead.
 func (*ListPopResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{42}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListPopResponse) GetHeader() *ResponseHeader {
@@ -3686,7 +4601,7 @@ type ListMoveRequest struct {
 
 func (x *ListMoveRequest) Reset() {
 	*x = ListMoveRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[43]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3698,7 +4613,7 @@ func (x *ListMoveRequest) String() string {
 func (*ListMoveRequest) ProtoMessage() {}
 
 func (x *ListMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[43]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3711,7 +4626,7 @@ func (x *ListMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMoveRequest.ProtoReflect.Descriptor instead.
 func (*ListMoveRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{43}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListMoveRequest) GetDatabase() uint32 {
@@ -3776,7 +4691,7 @@ type ListMoveResponse struct {
 
 func (x *ListMoveResponse) Reset() {
 	*x = ListMoveResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[44]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3788,7 +4703,7 @@ func (x *ListMoveResponse) String() string {
 func (*ListMoveResponse) ProtoMessage() {}
 
 func (x *ListMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[44]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3801,7 +4716,7 @@ func (x *ListMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMoveResponse.ProtoReflect.Descriptor instead.
 func (*ListMoveResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{44}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListMoveResponse) GetHeader() *ResponseHeader {
@@ -3837,7 +4752,7 @@ type ListRangeRequest struct {
 
 func (x *ListRangeRequest) Reset() {
 	*x = ListRangeRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[45]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4764,7 @@ func (x *ListRangeRequest) String() string {
 func (*ListRangeRequest) ProtoMessage() {}
 
 func (x *ListRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[45]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4777,7 @@ func (x *ListRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRangeRequest.ProtoReflect.Descriptor instead.
 func (*ListRangeRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{45}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListRangeRequest) GetDatabase() uint32 {
@@ -3913,7 +4828,7 @@ type ListRangeResponse struct {
 
 func (x *ListRangeResponse) Reset() {
 	*x = ListRangeResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[46]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3925,7 +4840,7 @@ func (x *ListRangeResponse) String() string {
 func (*ListRangeResponse) ProtoMessage() {}
 
 func (x *ListRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[46]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3938,7 +4853,7 @@ func (x *ListRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRangeResponse.ProtoReflect.Descriptor instead.
 func (*ListRangeResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{46}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListRangeResponse) GetHeader() *ResponseHeader {
@@ -3970,7 +4885,7 @@ type ListLengthRequest struct {
 
 func (x *ListLengthRequest) Reset() {
 	*x = ListLengthRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[47]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4897,7 @@ func (x *ListLengthRequest) String() string {
 func (*ListLengthRequest) ProtoMessage() {}
 
 func (x *ListLengthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[47]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4910,7 @@ func (x *ListLengthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLengthRequest.ProtoReflect.Descriptor instead.
 func (*ListLengthRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{47}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListLengthRequest) GetDatabase() uint32 {
@@ -4032,7 +4947,7 @@ type ListLengthResponse struct {
 
 func (x *ListLengthResponse) Reset() {
 	*x = ListLengthResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[48]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4959,7 @@ func (x *ListLengthResponse) String() string {
 func (*ListLengthResponse) ProtoMessage() {}
 
 func (x *ListLengthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[48]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4972,7 @@ func (x *ListLengthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLengthResponse.ProtoReflect.Descriptor instead.
 func (*ListLengthResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{48}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListLengthResponse) GetHeader() *ResponseHeader {
@@ -4093,7 +5008,7 @@ type ListTrimRequest struct {
 
 func (x *ListTrimRequest) Reset() {
 	*x = ListTrimRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[49]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4105,7 +5020,7 @@ func (x *ListTrimRequest) String() string {
 func (*ListTrimRequest) ProtoMessage() {}
 
 func (x *ListTrimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[49]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4118,7 +5033,7 @@ func (x *ListTrimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTrimRequest.ProtoReflect.Descriptor instead.
 func (*ListTrimRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{49}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListTrimRequest) GetDatabase() uint32 {
@@ -4167,7 +5082,7 @@ type ListTrimResponse struct {
 
 func (x *ListTrimResponse) Reset() {
 	*x = ListTrimResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[50]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +5094,7 @@ func (x *ListTrimResponse) String() string {
 func (*ListTrimResponse) ProtoMessage() {}
 
 func (x *ListTrimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[50]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +5107,7 @@ func (x *ListTrimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTrimResponse.ProtoReflect.Descriptor instead.
 func (*ListTrimResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{50}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListTrimResponse) GetHeader() *ResponseHeader {
@@ -4219,7 +5134,7 @@ type SetAddRequest struct {
 
 func (x *SetAddRequest) Reset() {
 	*x = SetAddRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[51]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4231,7 +5146,7 @@ func (x *SetAddRequest) String() string {
 func (*SetAddRequest) ProtoMessage() {}
 
 func (x *SetAddRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[51]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4244,7 +5159,7 @@ func (x *SetAddRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddRequest.ProtoReflect.Descriptor instead.
 func (*SetAddRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{51}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetAddRequest) GetDatabase() uint32 {
@@ -4288,7 +5203,7 @@ type SetAddResponse struct {
 
 func (x *SetAddResponse) Reset() {
 	*x = SetAddResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[52]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +5215,7 @@ func (x *SetAddResponse) String() string {
 func (*SetAddResponse) ProtoMessage() {}
 
 func (x *SetAddResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[52]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +5228,7 @@ func (x *SetAddResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddResponse.ProtoReflect.Descriptor instead.
 func (*SetAddResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{52}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetAddResponse) GetHeader() *ResponseHeader {
@@ -4347,7 +5262,7 @@ type SetRemoveRequest struct {
 
 func (x *SetRemoveRequest) Reset() {
 	*x = SetRemoveRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[53]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4359,7 +5274,7 @@ func (x *SetRemoveRequest) String() string {
 func (*SetRemoveRequest) ProtoMessage() {}
 
 func (x *SetRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[53]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4372,7 +5287,7 @@ func (x *SetRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRemoveRequest.ProtoReflect.Descriptor instead.
 func (*SetRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{53}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetRemoveRequest) GetDatabase() uint32 {
@@ -4416,7 +5331,7 @@ type SetRemoveResponse struct {
 
 func (x *SetRemoveResponse) Reset() {
 	*x = SetRemoveResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[54]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +5343,7 @@ func (x *SetRemoveResponse) String() string {
 func (*SetRemoveResponse) ProtoMessage() {}
 
 func (x *SetRemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[54]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +5356,7 @@ func (x *SetRemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRemoveResponse.ProtoReflect.Descriptor instead.
 func (*SetRemoveResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{54}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetRemoveResponse) GetHeader() *ResponseHeader {
@@ -4475,7 +5390,7 @@ type SetContainsRequest struct {
 
 func (x *SetContainsRequest) Reset() {
 	*x = SetContainsRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[55]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +5402,7 @@ func (x *SetContainsRequest) String() string {
 func (*SetContainsRequest) ProtoMessage() {}
 
 func (x *SetContainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[55]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +5415,7 @@ func (x *SetContainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContainsRequest.ProtoReflect.Descriptor instead.
 func (*SetContainsRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{55}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetContainsRequest) GetDatabase() uint32 {
@@ -4544,7 +5459,7 @@ type SetContainsResponse struct {
 
 func (x *SetContainsResponse) Reset() {
 	*x = SetContainsResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[56]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +5471,7 @@ func (x *SetContainsResponse) String() string {
 func (*SetContainsResponse) ProtoMessage() {}
 
 func (x *SetContainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[56]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +5484,7 @@ func (x *SetContainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContainsResponse.ProtoReflect.Descriptor instead.
 func (*SetContainsResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{56}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetContainsResponse) GetHeader() *ResponseHeader {
@@ -4601,7 +5516,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[57]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4613,7 +5528,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[57]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +5541,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{57}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetMembersRequest) GetDatabase() uint32 {
@@ -4663,7 +5578,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[58]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4675,7 +5590,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[58]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4688,7 +5603,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{58}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetMembersResponse) GetHeader() *ResponseHeader {
@@ -4727,7 +5642,7 @@ type SetScanRequest struct {
 
 func (x *SetScanRequest) Reset() {
 	*x = SetScanRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[59]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4739,7 +5654,7 @@ func (x *SetScanRequest) String() string {
 func (*SetScanRequest) ProtoMessage() {}
 
 func (x *SetScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[59]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4752,7 +5667,7 @@ func (x *SetScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScanRequest.ProtoReflect.Descriptor instead.
 func (*SetScanRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{59}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SetScanRequest) GetDatabase() uint32 {
@@ -4812,7 +5727,7 @@ type SetScanResponse struct {
 
 func (x *SetScanResponse) Reset() {
 	*x = SetScanResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[60]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4824,7 +5739,7 @@ func (x *SetScanResponse) String() string {
 func (*SetScanResponse) ProtoMessage() {}
 
 func (x *SetScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[60]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4837,7 +5752,7 @@ func (x *SetScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScanResponse.ProtoReflect.Descriptor instead.
 func (*SetScanResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{60}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetScanResponse) GetHeader() *ResponseHeader {
@@ -4878,7 +5793,7 @@ type SetPopRequest struct {
 
 func (x *SetPopRequest) Reset() {
 	*x = SetPopRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[61]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +5805,7 @@ func (x *SetPopRequest) String() string {
 func (*SetPopRequest) ProtoMessage() {}
 
 func (x *SetPopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[61]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +5818,7 @@ func (x *SetPopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPopRequest.ProtoReflect.Descriptor instead.
 func (*SetPopRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{61}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetPopRequest) GetDatabase() uint32 {
@@ -4947,7 +5862,7 @@ type SetPopResponse struct {
 
 func (x *SetPopResponse) Reset() {
 	*x = SetPopResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[62]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5874,7 @@ func (x *SetPopResponse) String() string {
 func (*SetPopResponse) ProtoMessage() {}
 
 func (x *SetPopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[62]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5887,7 @@ func (x *SetPopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPopResponse.ProtoReflect.Descriptor instead.
 func (*SetPopResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{62}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetPopResponse) GetHeader() *ResponseHeader {
@@ -5010,7 +5925,7 @@ type SetCombineRequest struct {
 
 func (x *SetCombineRequest) Reset() {
 	*x = SetCombineRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[63]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5022,7 +5937,7 @@ func (x *SetCombineRequest) String() string {
 func (*SetCombineRequest) ProtoMessage() {}
 
 func (x *SetCombineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[63]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5035,7 +5950,7 @@ func (x *SetCombineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCombineRequest.ProtoReflect.Descriptor instead.
 func (*SetCombineRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{63}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetCombineRequest) GetDatabase() uint32 {
@@ -5095,7 +6010,7 @@ type SetCombineResponse struct {
 
 func (x *SetCombineResponse) Reset() {
 	*x = SetCombineResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[64]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5107,7 +6022,7 @@ func (x *SetCombineResponse) String() string {
 func (*SetCombineResponse) ProtoMessage() {}
 
 func (x *SetCombineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[64]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5120,7 +6035,7 @@ func (x *SetCombineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCombineResponse.ProtoReflect.Descriptor instead.
 func (*SetCombineResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{64}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetCombineResponse) GetHeader() *ResponseHeader {
@@ -5157,7 +6072,7 @@ type ScoredMember struct {
 
 func (x *ScoredMember) Reset() {
 	*x = ScoredMember{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[65]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5169,7 +6084,7 @@ func (x *ScoredMember) String() string {
 func (*ScoredMember) ProtoMessage() {}
 
 func (x *ScoredMember) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[65]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5182,7 +6097,7 @@ func (x *ScoredMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScoredMember.ProtoReflect.Descriptor instead.
 func (*ScoredMember) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{65}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ScoredMember) GetMember() []byte {
@@ -5218,7 +6133,7 @@ type SortedSetAddRequest struct {
 
 func (x *SortedSetAddRequest) Reset() {
 	*x = SortedSetAddRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[66]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5230,7 +6145,7 @@ func (x *SortedSetAddRequest) String() string {
 func (*SortedSetAddRequest) ProtoMessage() {}
 
 func (x *SortedSetAddRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[66]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5243,7 +6158,7 @@ func (x *SortedSetAddRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetAddRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetAddRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{66}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SortedSetAddRequest) GetDatabase() uint32 {
@@ -5294,7 +6209,7 @@ type SortedSetAddResponse struct {
 
 func (x *SortedSetAddResponse) Reset() {
 	*x = SortedSetAddResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[67]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +6221,7 @@ func (x *SortedSetAddResponse) String() string {
 func (*SortedSetAddResponse) ProtoMessage() {}
 
 func (x *SortedSetAddResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[67]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +6234,7 @@ func (x *SortedSetAddResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetAddResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetAddResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{67}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SortedSetAddResponse) GetHeader() *ResponseHeader {
@@ -5355,7 +6270,7 @@ type SortedSetIncrementRequest struct {
 
 func (x *SortedSetIncrementRequest) Reset() {
 	*x = SortedSetIncrementRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[68]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +6282,7 @@ func (x *SortedSetIncrementRequest) String() string {
 func (*SortedSetIncrementRequest) ProtoMessage() {}
 
 func (x *SortedSetIncrementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[68]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +6295,7 @@ func (x *SortedSetIncrementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetIncrementRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetIncrementRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{68}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SortedSetIncrementRequest) GetDatabase() uint32 {
@@ -5431,7 +6346,7 @@ type SortedSetIncrementResponse struct {
 
 func (x *SortedSetIncrementResponse) Reset() {
 	*x = SortedSetIncrementResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[69]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +6358,7 @@ func (x *SortedSetIncrementResponse) String() string {
 func (*SortedSetIncrementResponse) ProtoMessage() {}
 
 func (x *SortedSetIncrementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[69]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +6371,7 @@ func (x *SortedSetIncrementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetIncrementResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetIncrementResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{69}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SortedSetIncrementResponse) GetHeader() *ResponseHeader {
@@ -5486,7 +6401,7 @@ type RankRange struct {
 
 func (x *RankRange) Reset() {
 	*x = RankRange{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[70]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5498,7 +6413,7 @@ func (x *RankRange) String() string {
 func (*RankRange) ProtoMessage() {}
 
 func (x *RankRange) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[70]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5511,7 +6426,7 @@ func (x *RankRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankRange.ProtoReflect.Descriptor instead.
 func (*RankRange) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{70}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RankRange) GetStart() int64 {
@@ -5545,7 +6460,7 @@ type ScoreRange struct {
 
 func (x *ScoreRange) Reset() {
 	*x = ScoreRange{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[71]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +6472,7 @@ func (x *ScoreRange) String() string {
 func (*ScoreRange) ProtoMessage() {}
 
 func (x *ScoreRange) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[71]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +6485,7 @@ func (x *ScoreRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScoreRange.ProtoReflect.Descriptor instead.
 func (*ScoreRange) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{71}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ScoreRange) GetMin() float64 {
@@ -5618,7 +6533,7 @@ type TextRange struct {
 
 func (x *TextRange) Reset() {
 	*x = TextRange{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[72]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5630,7 +6545,7 @@ func (x *TextRange) String() string {
 func (*TextRange) ProtoMessage() {}
 
 func (x *TextRange) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[72]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5643,7 +6558,7 @@ func (x *TextRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextRange.ProtoReflect.Descriptor instead.
 func (*TextRange) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{72}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *TextRange) GetMin() []byte {
@@ -5699,7 +6614,7 @@ type SortedSetRemoveRequest struct {
 
 func (x *SortedSetRemoveRequest) Reset() {
 	*x = SortedSetRemoveRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[73]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +6626,7 @@ func (x *SortedSetRemoveRequest) String() string {
 func (*SortedSetRemoveRequest) ProtoMessage() {}
 
 func (x *SortedSetRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[73]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +6639,7 @@ func (x *SortedSetRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRemoveRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{73}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SortedSetRemoveRequest) GetDatabase() uint32 {
@@ -5827,7 +6742,7 @@ type SortedSetRemoveResponse struct {
 
 func (x *SortedSetRemoveResponse) Reset() {
 	*x = SortedSetRemoveResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[74]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5839,7 +6754,7 @@ func (x *SortedSetRemoveResponse) String() string {
 func (*SortedSetRemoveResponse) ProtoMessage() {}
 
 func (x *SortedSetRemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[74]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5852,7 +6767,7 @@ func (x *SortedSetRemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRemoveResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetRemoveResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{74}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SortedSetRemoveResponse) GetHeader() *ResponseHeader {
@@ -5886,7 +6801,7 @@ type SortedSetScoreRequest struct {
 
 func (x *SortedSetScoreRequest) Reset() {
 	*x = SortedSetScoreRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[75]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5898,7 +6813,7 @@ func (x *SortedSetScoreRequest) String() string {
 func (*SortedSetScoreRequest) ProtoMessage() {}
 
 func (x *SortedSetScoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[75]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5911,7 +6826,7 @@ func (x *SortedSetScoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetScoreRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetScoreRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{75}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SortedSetScoreRequest) GetDatabase() uint32 {
@@ -5953,7 +6868,7 @@ type ScoreLookup struct {
 
 func (x *ScoreLookup) Reset() {
 	*x = ScoreLookup{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[76]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5965,7 +6880,7 @@ func (x *ScoreLookup) String() string {
 func (*ScoreLookup) ProtoMessage() {}
 
 func (x *ScoreLookup) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[76]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5978,7 +6893,7 @@ func (x *ScoreLookup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScoreLookup.ProtoReflect.Descriptor instead.
 func (*ScoreLookup) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{76}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ScoreLookup) GetScore() float64 {
@@ -6001,7 +6916,7 @@ type SortedSetScoreResponse struct {
 
 func (x *SortedSetScoreResponse) Reset() {
 	*x = SortedSetScoreResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[77]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6013,7 +6928,7 @@ func (x *SortedSetScoreResponse) String() string {
 func (*SortedSetScoreResponse) ProtoMessage() {}
 
 func (x *SortedSetScoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[77]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6026,7 +6941,7 @@ func (x *SortedSetScoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetScoreResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetScoreResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{77}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SortedSetScoreResponse) GetHeader() *ResponseHeader {
@@ -6062,7 +6977,7 @@ type SortedSetRankRequest struct {
 
 func (x *SortedSetRankRequest) Reset() {
 	*x = SortedSetRankRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[78]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6074,7 +6989,7 @@ func (x *SortedSetRankRequest) String() string {
 func (*SortedSetRankRequest) ProtoMessage() {}
 
 func (x *SortedSetRankRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[78]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6087,7 +7002,7 @@ func (x *SortedSetRankRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRankRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetRankRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{78}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SortedSetRankRequest) GetDatabase() uint32 {
@@ -6138,7 +7053,7 @@ type SortedSetRankResponse struct {
 
 func (x *SortedSetRankResponse) Reset() {
 	*x = SortedSetRankResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[79]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +7065,7 @@ func (x *SortedSetRankResponse) String() string {
 func (*SortedSetRankResponse) ProtoMessage() {}
 
 func (x *SortedSetRankResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[79]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +7078,7 @@ func (x *SortedSetRankResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRankResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetRankResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{79}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SortedSetRankResponse) GetHeader() *ResponseHeader {
@@ -6209,7 +7124,7 @@ type SortedSetRangeRequest struct {
 
 func (x *SortedSetRangeRequest) Reset() {
 	*x = SortedSetRangeRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[80]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6221,7 +7136,7 @@ func (x *SortedSetRangeRequest) String() string {
 func (*SortedSetRangeRequest) ProtoMessage() {}
 
 func (x *SortedSetRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[80]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6234,7 +7149,7 @@ func (x *SortedSetRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRangeRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetRangeRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{80}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SortedSetRangeRequest) GetDatabase() uint32 {
@@ -6351,7 +7266,7 @@ type SortedSetRangeResponse struct {
 
 func (x *SortedSetRangeResponse) Reset() {
 	*x = SortedSetRangeResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[81]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6363,7 +7278,7 @@ func (x *SortedSetRangeResponse) String() string {
 func (*SortedSetRangeResponse) ProtoMessage() {}
 
 func (x *SortedSetRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[81]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6376,7 +7291,7 @@ func (x *SortedSetRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetRangeResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetRangeResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{81}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SortedSetRangeResponse) GetHeader() *ResponseHeader {
@@ -6415,7 +7330,7 @@ type SortedSetCountRequest struct {
 
 func (x *SortedSetCountRequest) Reset() {
 	*x = SortedSetCountRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[82]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6427,7 +7342,7 @@ func (x *SortedSetCountRequest) String() string {
 func (*SortedSetCountRequest) ProtoMessage() {}
 
 func (x *SortedSetCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[82]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6440,7 +7355,7 @@ func (x *SortedSetCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetCountRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetCountRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{82}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SortedSetCountRequest) GetDatabase() uint32 {
@@ -6520,7 +7435,7 @@ type SortedSetCountResponse struct {
 
 func (x *SortedSetCountResponse) Reset() {
 	*x = SortedSetCountResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[83]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6532,7 +7447,7 @@ func (x *SortedSetCountResponse) String() string {
 func (*SortedSetCountResponse) ProtoMessage() {}
 
 func (x *SortedSetCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[83]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6545,7 +7460,7 @@ func (x *SortedSetCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetCountResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetCountResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{83}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SortedSetCountResponse) GetHeader() *ResponseHeader {
@@ -6586,7 +7501,7 @@ type SortedSetPopRequest struct {
 
 func (x *SortedSetPopRequest) Reset() {
 	*x = SortedSetPopRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[84]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6598,7 +7513,7 @@ func (x *SortedSetPopRequest) String() string {
 func (*SortedSetPopRequest) ProtoMessage() {}
 
 func (x *SortedSetPopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[84]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6611,7 +7526,7 @@ func (x *SortedSetPopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetPopRequest.ProtoReflect.Descriptor instead.
 func (*SortedSetPopRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{84}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SortedSetPopRequest) GetDatabase() uint32 {
@@ -6671,7 +7586,7 @@ type SortedSetPopResponse struct {
 
 func (x *SortedSetPopResponse) Reset() {
 	*x = SortedSetPopResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[85]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6683,7 +7598,7 @@ func (x *SortedSetPopResponse) String() string {
 func (*SortedSetPopResponse) ProtoMessage() {}
 
 func (x *SortedSetPopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[85]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6696,7 +7611,7 @@ func (x *SortedSetPopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedSetPopResponse.ProtoReflect.Descriptor instead.
 func (*SortedSetPopResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{85}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SortedSetPopResponse) GetHeader() *ResponseHeader {
@@ -6733,7 +7648,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[86]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6745,7 +7660,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[86]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6758,7 +7673,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{86}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Command) GetArgs() [][]byte {
@@ -6793,7 +7708,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[87]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6805,7 +7720,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[87]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6818,7 +7733,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{87}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExecuteRequest) GetDatabase() uint32 {
@@ -6862,7 +7777,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[88]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6874,7 +7789,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[88]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6887,7 +7802,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{88}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ExecuteResponse) GetHeader() *ResponseHeader {
@@ -6921,7 +7836,7 @@ type PipelineRequest struct {
 
 func (x *PipelineRequest) Reset() {
 	*x = PipelineRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[89]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +7848,7 @@ func (x *PipelineRequest) String() string {
 func (*PipelineRequest) ProtoMessage() {}
 
 func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[89]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7861,7 @@ func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineRequest.ProtoReflect.Descriptor instead.
 func (*PipelineRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{89}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PipelineRequest) GetBatchId() uint64 {
@@ -6992,7 +7907,7 @@ type PipelineResponse struct {
 
 func (x *PipelineResponse) Reset() {
 	*x = PipelineResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[90]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +7919,7 @@ func (x *PipelineResponse) String() string {
 func (*PipelineResponse) ProtoMessage() {}
 
 func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[90]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +7932,7 @@ func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineResponse.ProtoReflect.Descriptor instead.
 func (*PipelineResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{90}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PipelineResponse) GetHeader() *ResponseHeader {
@@ -7063,7 +7978,7 @@ type Compare struct {
 
 func (x *Compare) Reset() {
 	*x = Compare{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[91]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7075,7 +7990,7 @@ func (x *Compare) String() string {
 func (*Compare) ProtoMessage() {}
 
 func (x *Compare) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[91]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7088,7 +8003,7 @@ func (x *Compare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Compare.ProtoReflect.Descriptor instead.
 func (*Compare) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{91}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Compare) GetKey() []byte {
@@ -7199,7 +8114,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[92]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7211,7 +8126,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[92]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7224,7 +8139,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{92}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TxnRequest) GetDatabase() uint32 {
@@ -7277,7 +8192,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[93]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7289,7 +8204,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[93]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7302,7 +8217,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{93}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TxnResponse) GetHeader() *ResponseHeader {
@@ -7351,7 +8266,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[94]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7363,7 +8278,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[94]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7376,7 +8291,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{94}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Value) GetKind() isValue_Kind {
@@ -7577,7 +8492,7 @@ type ArrayValue struct {
 
 func (x *ArrayValue) Reset() {
 	*x = ArrayValue{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[95]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7589,7 +8504,7 @@ func (x *ArrayValue) String() string {
 func (*ArrayValue) ProtoMessage() {}
 
 func (x *ArrayValue) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[95]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7602,7 +8517,7 @@ func (x *ArrayValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayValue.ProtoReflect.Descriptor instead.
 func (*ArrayValue) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{95}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ArrayValue) GetValues() []*Value {
@@ -7623,7 +8538,7 @@ type MapValue struct {
 
 func (x *MapValue) Reset() {
 	*x = MapValue{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[96]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7635,7 +8550,7 @@ func (x *MapValue) String() string {
 func (*MapValue) ProtoMessage() {}
 
 func (x *MapValue) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[96]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7648,7 +8563,7 @@ func (x *MapValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapValue.ProtoReflect.Descriptor instead.
 func (*MapValue) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{96}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MapValue) GetEntries() []*MapEntry {
@@ -7671,7 +8586,7 @@ type MapEntry struct {
 
 func (x *MapEntry) Reset() {
 	*x = MapEntry{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[97]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7683,7 +8598,7 @@ func (x *MapEntry) String() string {
 func (*MapEntry) ProtoMessage() {}
 
 func (x *MapEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[97]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7696,7 +8611,7 @@ func (x *MapEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapEntry.ProtoReflect.Descriptor instead.
 func (*MapEntry) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{97}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MapEntry) GetKey() *Value {
@@ -7726,7 +8641,7 @@ type Verbatim struct {
 
 func (x *Verbatim) Reset() {
 	*x = Verbatim{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[98]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7738,7 +8653,7 @@ func (x *Verbatim) String() string {
 func (*Verbatim) ProtoMessage() {}
 
 func (x *Verbatim) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[98]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7751,7 +8666,7 @@ func (x *Verbatim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verbatim.ProtoReflect.Descriptor instead.
 func (*Verbatim) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{98}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Verbatim) GetFormat() string {
@@ -7787,7 +8702,7 @@ type CommandError struct {
 
 func (x *CommandError) Reset() {
 	*x = CommandError{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[99]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7799,7 +8714,7 @@ func (x *CommandError) String() string {
 func (*CommandError) ProtoMessage() {}
 
 func (x *CommandError) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[99]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7812,7 +8727,7 @@ func (x *CommandError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandError.ProtoReflect.Descriptor instead.
 func (*CommandError) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{99}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CommandError) GetCode() int32 {
@@ -7863,7 +8778,7 @@ type KeyRange struct {
 
 func (x *KeyRange) Reset() {
 	*x = KeyRange{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[100]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7875,7 +8790,7 @@ func (x *KeyRange) String() string {
 func (*KeyRange) ProtoMessage() {}
 
 func (x *KeyRange) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[100]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7888,7 +8803,7 @@ func (x *KeyRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRange.ProtoReflect.Descriptor instead.
 func (*KeyRange) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{100}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *KeyRange) GetFirst() []byte {
@@ -7918,7 +8833,7 @@ type WatchPosition struct {
 
 func (x *WatchPosition) Reset() {
 	*x = WatchPosition{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[101]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7930,7 +8845,7 @@ func (x *WatchPosition) String() string {
 func (*WatchPosition) ProtoMessage() {}
 
 func (x *WatchPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[101]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7943,7 +8858,7 @@ func (x *WatchPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPosition.ProtoReflect.Descriptor instead.
 func (*WatchPosition) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{101}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *WatchPosition) GetIndex() uint64 {
@@ -7989,7 +8904,7 @@ type RangeRequest struct {
 
 func (x *RangeRequest) Reset() {
 	*x = RangeRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[102]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8001,7 +8916,7 @@ func (x *RangeRequest) String() string {
 func (*RangeRequest) ProtoMessage() {}
 
 func (x *RangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[102]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8014,7 +8929,7 @@ func (x *RangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRequest.ProtoReflect.Descriptor instead.
 func (*RangeRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{102}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RangeRequest) GetDatabase() uint32 {
@@ -8119,7 +9034,7 @@ type RangeEntry struct {
 
 func (x *RangeEntry) Reset() {
 	*x = RangeEntry{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[103]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8131,7 +9046,7 @@ func (x *RangeEntry) String() string {
 func (*RangeEntry) ProtoMessage() {}
 
 func (x *RangeEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[103]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8144,7 +9059,7 @@ func (x *RangeEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeEntry.ProtoReflect.Descriptor instead.
 func (*RangeEntry) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{103}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RangeEntry) GetKey() []byte {
@@ -8190,7 +9105,7 @@ type RangeResponse struct {
 
 func (x *RangeResponse) Reset() {
 	*x = RangeResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[104]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8202,7 +9117,7 @@ func (x *RangeResponse) String() string {
 func (*RangeResponse) ProtoMessage() {}
 
 func (x *RangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[104]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8215,7 +9130,7 @@ func (x *RangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeResponse.ProtoReflect.Descriptor instead.
 func (*RangeResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{104}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RangeResponse) GetHeader() *ResponseHeader {
@@ -8262,7 +9177,7 @@ type DeleteRangeRequest struct {
 
 func (x *DeleteRangeRequest) Reset() {
 	*x = DeleteRangeRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[105]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8274,7 +9189,7 @@ func (x *DeleteRangeRequest) String() string {
 func (*DeleteRangeRequest) ProtoMessage() {}
 
 func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[105]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8287,7 +9202,7 @@ func (x *DeleteRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRangeRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{105}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DeleteRangeRequest) GetDatabase() uint32 {
@@ -8367,7 +9282,7 @@ type DeleteRangeResponse struct {
 
 func (x *DeleteRangeResponse) Reset() {
 	*x = DeleteRangeResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[106]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8379,7 +9294,7 @@ func (x *DeleteRangeResponse) String() string {
 func (*DeleteRangeResponse) ProtoMessage() {}
 
 func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[106]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8392,7 +9307,7 @@ func (x *DeleteRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRangeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRangeResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{106}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DeleteRangeResponse) GetHeader() *ResponseHeader {
@@ -8437,7 +9352,7 @@ type CompareAndSwapRequest struct {
 
 func (x *CompareAndSwapRequest) Reset() {
 	*x = CompareAndSwapRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[107]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8449,7 +9364,7 @@ func (x *CompareAndSwapRequest) String() string {
 func (*CompareAndSwapRequest) ProtoMessage() {}
 
 func (x *CompareAndSwapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[107]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8462,7 +9377,7 @@ func (x *CompareAndSwapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSwapRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndSwapRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{107}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CompareAndSwapRequest) GetDatabase() uint32 {
@@ -8590,7 +9505,7 @@ type CompareAndSwapResponse struct {
 
 func (x *CompareAndSwapResponse) Reset() {
 	*x = CompareAndSwapResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[108]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8602,7 +9517,7 @@ func (x *CompareAndSwapResponse) String() string {
 func (*CompareAndSwapResponse) ProtoMessage() {}
 
 func (x *CompareAndSwapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[108]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8615,7 +9530,7 @@ func (x *CompareAndSwapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndSwapResponse.ProtoReflect.Descriptor instead.
 func (*CompareAndSwapResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{108}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CompareAndSwapResponse) GetHeader() *ResponseHeader {
@@ -8652,7 +9567,7 @@ type LeaseGrantRequest struct {
 
 func (x *LeaseGrantRequest) Reset() {
 	*x = LeaseGrantRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[109]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8664,7 +9579,7 @@ func (x *LeaseGrantRequest) String() string {
 func (*LeaseGrantRequest) ProtoMessage() {}
 
 func (x *LeaseGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[109]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8677,7 +9592,7 @@ func (x *LeaseGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseGrantRequest.ProtoReflect.Descriptor instead.
 func (*LeaseGrantRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{109}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *LeaseGrantRequest) GetTtl() *durationpb.Duration {
@@ -8709,7 +9624,7 @@ type LeaseGrantResponse struct {
 
 func (x *LeaseGrantResponse) Reset() {
 	*x = LeaseGrantResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[110]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8721,7 +9636,7 @@ func (x *LeaseGrantResponse) String() string {
 func (*LeaseGrantResponse) ProtoMessage() {}
 
 func (x *LeaseGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[110]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8734,7 +9649,7 @@ func (x *LeaseGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseGrantResponse.ProtoReflect.Descriptor instead.
 func (*LeaseGrantResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{110}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *LeaseGrantResponse) GetHeader() *ResponseHeader {
@@ -8769,7 +9684,7 @@ type LeaseKeepAliveRequest struct {
 
 func (x *LeaseKeepAliveRequest) Reset() {
 	*x = LeaseKeepAliveRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[111]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8781,7 +9696,7 @@ func (x *LeaseKeepAliveRequest) String() string {
 func (*LeaseKeepAliveRequest) ProtoMessage() {}
 
 func (x *LeaseKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[111]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8794,7 +9709,7 @@ func (x *LeaseKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LeaseKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{111}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *LeaseKeepAliveRequest) GetLeaseId() uint64 {
@@ -8817,7 +9732,7 @@ type LeaseKeepAliveResponse struct {
 
 func (x *LeaseKeepAliveResponse) Reset() {
 	*x = LeaseKeepAliveResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[112]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8829,7 +9744,7 @@ func (x *LeaseKeepAliveResponse) String() string {
 func (*LeaseKeepAliveResponse) ProtoMessage() {}
 
 func (x *LeaseKeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[112]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8842,7 +9757,7 @@ func (x *LeaseKeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*LeaseKeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{112}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *LeaseKeepAliveResponse) GetHeader() *ResponseHeader {
@@ -8872,7 +9787,7 @@ type LeaseRevokeRequest struct {
 
 func (x *LeaseRevokeRequest) Reset() {
 	*x = LeaseRevokeRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[113]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8884,7 +9799,7 @@ func (x *LeaseRevokeRequest) String() string {
 func (*LeaseRevokeRequest) ProtoMessage() {}
 
 func (x *LeaseRevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[113]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8897,7 +9812,7 @@ func (x *LeaseRevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseRevokeRequest.ProtoReflect.Descriptor instead.
 func (*LeaseRevokeRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{113}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *LeaseRevokeRequest) GetLeaseId() uint64 {
@@ -8927,7 +9842,7 @@ type LeaseRevokeResponse struct {
 
 func (x *LeaseRevokeResponse) Reset() {
 	*x = LeaseRevokeResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[114]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8939,7 +9854,7 @@ func (x *LeaseRevokeResponse) String() string {
 func (*LeaseRevokeResponse) ProtoMessage() {}
 
 func (x *LeaseRevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[114]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8952,7 +9867,7 @@ func (x *LeaseRevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseRevokeResponse.ProtoReflect.Descriptor instead.
 func (*LeaseRevokeResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{114}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *LeaseRevokeResponse) GetHeader() *ResponseHeader {
@@ -8984,7 +9899,7 @@ type LeaseGetRequest struct {
 
 func (x *LeaseGetRequest) Reset() {
 	*x = LeaseGetRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[115]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8996,7 +9911,7 @@ func (x *LeaseGetRequest) String() string {
 func (*LeaseGetRequest) ProtoMessage() {}
 
 func (x *LeaseGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[115]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9009,7 +9924,7 @@ func (x *LeaseGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseGetRequest.ProtoReflect.Descriptor instead.
 func (*LeaseGetRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{115}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *LeaseGetRequest) GetLeaseId() uint64 {
@@ -9046,7 +9961,7 @@ type KeyPlace struct {
 
 func (x *KeyPlace) Reset() {
 	*x = KeyPlace{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[116]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9058,7 +9973,7 @@ func (x *KeyPlace) String() string {
 func (*KeyPlace) ProtoMessage() {}
 
 func (x *KeyPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[116]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9071,7 +9986,7 @@ func (x *KeyPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPlace.ProtoReflect.Descriptor instead.
 func (*KeyPlace) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{116}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *KeyPlace) GetDatabase() uint32 {
@@ -9107,7 +10022,7 @@ type LeaseGetResponse struct {
 
 func (x *LeaseGetResponse) Reset() {
 	*x = LeaseGetResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[117]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9119,7 +10034,7 @@ func (x *LeaseGetResponse) String() string {
 func (*LeaseGetResponse) ProtoMessage() {}
 
 func (x *LeaseGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[117]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9132,7 +10047,7 @@ func (x *LeaseGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseGetResponse.ProtoReflect.Descriptor instead.
 func (*LeaseGetResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{117}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *LeaseGetResponse) GetHeader() *ResponseHeader {
@@ -9185,7 +10100,7 @@ type LeaseListRequest struct {
 
 func (x *LeaseListRequest) Reset() {
 	*x = LeaseListRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[118]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9197,7 +10112,7 @@ func (x *LeaseListRequest) String() string {
 func (*LeaseListRequest) ProtoMessage() {}
 
 func (x *LeaseListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[118]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9210,7 +10125,7 @@ func (x *LeaseListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseListRequest.ProtoReflect.Descriptor instead.
 func (*LeaseListRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{118}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *LeaseListRequest) GetPageSize() uint32 {
@@ -9249,7 +10164,7 @@ type LeaseListResponse struct {
 
 func (x *LeaseListResponse) Reset() {
 	*x = LeaseListResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[119]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9261,7 +10176,7 @@ func (x *LeaseListResponse) String() string {
 func (*LeaseListResponse) ProtoMessage() {}
 
 func (x *LeaseListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[119]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9274,7 +10189,7 @@ func (x *LeaseListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseListResponse.ProtoReflect.Descriptor instead.
 func (*LeaseListResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{119}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *LeaseListResponse) GetHeader() *ResponseHeader {
@@ -9314,7 +10229,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[120]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9326,7 +10241,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[120]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9339,7 +10254,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{120}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *LockRequest) GetName() []byte {
@@ -9378,7 +10293,7 @@ type LockResponse struct {
 
 func (x *LockResponse) Reset() {
 	*x = LockResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[121]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9390,7 +10305,7 @@ func (x *LockResponse) String() string {
 func (*LockResponse) ProtoMessage() {}
 
 func (x *LockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[121]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9403,7 +10318,7 @@ func (x *LockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResponse.ProtoReflect.Descriptor instead.
 func (*LockResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{121}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *LockResponse) GetHeader() *ResponseHeader {
@@ -9440,7 +10355,7 @@ type UnlockRequest struct {
 
 func (x *UnlockRequest) Reset() {
 	*x = UnlockRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[122]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9452,7 +10367,7 @@ func (x *UnlockRequest) String() string {
 func (*UnlockRequest) ProtoMessage() {}
 
 func (x *UnlockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[122]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9465,7 +10380,7 @@ func (x *UnlockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockRequest.ProtoReflect.Descriptor instead.
 func (*UnlockRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{122}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *UnlockRequest) GetName() []byte {
@@ -9495,7 +10410,7 @@ type UnlockResponse struct {
 
 func (x *UnlockResponse) Reset() {
 	*x = UnlockResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[123]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9507,7 +10422,7 @@ func (x *UnlockResponse) String() string {
 func (*UnlockResponse) ProtoMessage() {}
 
 func (x *UnlockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[123]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9520,7 +10435,7 @@ func (x *UnlockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockResponse.ProtoReflect.Descriptor instead.
 func (*UnlockResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{123}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *UnlockResponse) GetHeader() *ResponseHeader {
@@ -9550,7 +10465,7 @@ type LockGetRequest struct {
 
 func (x *LockGetRequest) Reset() {
 	*x = LockGetRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[124]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9562,7 +10477,7 @@ func (x *LockGetRequest) String() string {
 func (*LockGetRequest) ProtoMessage() {}
 
 func (x *LockGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[124]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9575,7 +10490,7 @@ func (x *LockGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGetRequest.ProtoReflect.Descriptor instead.
 func (*LockGetRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{124}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *LockGetRequest) GetName() []byte {
@@ -9609,7 +10524,7 @@ type LockGetResponse struct {
 
 func (x *LockGetResponse) Reset() {
 	*x = LockGetResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[125]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9621,7 +10536,7 @@ func (x *LockGetResponse) String() string {
 func (*LockGetResponse) ProtoMessage() {}
 
 func (x *LockGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[125]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9634,7 +10549,7 @@ func (x *LockGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGetResponse.ProtoReflect.Descriptor instead.
 func (*LockGetResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{125}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *LockGetResponse) GetHeader() *ResponseHeader {
@@ -9692,7 +10607,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[126]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9704,7 +10619,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[126]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9717,7 +10632,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{126}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *WatchRequest) GetDatabase() uint32 {
@@ -9835,7 +10750,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[127]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9847,7 +10762,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[127]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9860,7 +10775,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{127}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *KeyChange) GetIndex() uint64 {
@@ -9941,7 +10856,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[128]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9953,7 +10868,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_kv_v1_kv_proto_msgTypes[128]
+	mi := &file_redan_kv_v1_kv_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9966,7 +10881,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{128}
+	return file_redan_kv_v1_kv_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *WatchResponse) GetHeader() *ResponseHeader {
@@ -10197,7 +11112,68 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x10HashScanResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x121\n" +
 	"\aentries\x18\x02 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xbd\x01\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xc4\x02\n" +
+	"\x11HashExpireRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\fR\x06fields\x12-\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationH\x00R\x03ttl\x129\n" +
+	"\texpire_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bexpireAt\x12\x1a\n" +
+	"\apersist\x18\x06 \x01(\bH\x00R\apersist\x12:\n" +
+	"\tcondition\x18\a \x01(\x0e2\x1c.redan.kv.v1.ExpireConditionR\tcondition\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"\x06expiry\"c\n" +
+	"\x12HashExpireResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
+	"\aapplied\x18\x02 \x03(\bR\aapplied\"\x8a\x01\n" +
+	"\x0eHashTtlRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\fR\x06fields\x122\n" +
+	"\tread_mode\x18\x0e \x01(\x0e2\x15.redan.kv.v1.ReadModeR\breadMode\"O\n" +
+	"\bFieldTtl\x12\x16\n" +
+	"\x06exists\x18\x01 \x01(\bR\x06exists\x12+\n" +
+	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"q\n" +
+	"\x0fHashTtlResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12)\n" +
+	"\x04ttls\x18\x02 \x03(\v2\x15.redan.kv.v1.FieldTtlR\x04ttls\"\xe4\x02\n" +
+	"\x18HashSetWithExpiryRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x121\n" +
+	"\aentries\x18\x03 \x03(\v2\x17.redan.kv.v1.FieldValueR\aentries\x12-\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationH\x00R\x03ttl\x129\n" +
+	"\texpire_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bexpireAt\x12\x1b\n" +
+	"\bkeep_ttl\x18\x06 \x01(\bH\x00R\akeepTtl\x127\n" +
+	"\tcondition\x18\a \x01(\x0e2\x19.redan.kv.v1.SetConditionR\tcondition\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"\x06expiry\"j\n" +
+	"\x19HashSetWithExpiryResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x18\n" +
+	"\aapplied\x18\x02 \x01(\bR\aapplied\"\x8e\x02\n" +
+	"\x17HashGetAndExpireRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\fR\x06fields\x12-\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationH\x00R\x03ttl\x129\n" +
+	"\texpire_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bexpireAt\x12\x1a\n" +
+	"\apersist\x18\x06 \x01(\bH\x00R\apersist\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x0f \x01(\tR\trequestIdB\b\n" +
+	"\x06expiry\"~\n" +
+	"\x18HashGetAndExpireResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12-\n" +
+	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"~\n" +
+	"\x17HashGetAndDeleteRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
+	"\x06fields\x18\x03 \x03(\fR\x06fields\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x0f \x01(\tR\trequestId\"~\n" +
+	"\x18HashGetAndDeleteResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12-\n" +
+	"\alookups\x18\x02 \x03(\v2\x13.redan.kv.v1.LookupR\alookups\"\xbd\x01\n" +
 	"\x0fListPushRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\rR\bdatabase\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x16\n" +
@@ -10716,7 +11692,7 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\x12CHANGE_KIND_STORED\x10\x01\x12\x17\n" +
 	"\x13CHANGE_KIND_REMOVED\x10\x02\x12\x17\n" +
 	"\x13CHANGE_KIND_FLUSHED\x10\x03\x12\x17\n" +
-	"\x13CHANGE_KIND_SWAPPED\x10\x042\xa8\x1f\n" +
+	"\x13CHANGE_KIND_SWAPPED\x10\x042\xe3\"\n" +
 	"\tKVService\x128\n" +
 	"\x03Get\x12\x17.redan.kv.v1.GetRequest\x1a\x18.redan.kv.v1.GetResponse\x128\n" +
 	"\x03Set\x12\x17.redan.kv.v1.SetRequest\x1a\x18.redan.kv.v1.SetResponse\x12A\n" +
@@ -10740,7 +11716,13 @@ const file_redan_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"HashDelete\x12\x1e.redan.kv.v1.HashDeleteRequest\x1a\x1f.redan.kv.v1.HashDeleteResponse\x12V\n" +
 	"\rHashIncrement\x12!.redan.kv.v1.HashIncrementRequest\x1a\".redan.kv.v1.HashIncrementResponse\x12G\n" +
-	"\bHashScan\x12\x1c.redan.kv.v1.HashScanRequest\x1a\x1d.redan.kv.v1.HashScanResponse\x12G\n" +
+	"\bHashScan\x12\x1c.redan.kv.v1.HashScanRequest\x1a\x1d.redan.kv.v1.HashScanResponse\x12M\n" +
+	"\n" +
+	"HashExpire\x12\x1e.redan.kv.v1.HashExpireRequest\x1a\x1f.redan.kv.v1.HashExpireResponse\x12D\n" +
+	"\aHashTtl\x12\x1b.redan.kv.v1.HashTtlRequest\x1a\x1c.redan.kv.v1.HashTtlResponse\x12b\n" +
+	"\x11HashSetWithExpiry\x12%.redan.kv.v1.HashSetWithExpiryRequest\x1a&.redan.kv.v1.HashSetWithExpiryResponse\x12_\n" +
+	"\x10HashGetAndExpire\x12$.redan.kv.v1.HashGetAndExpireRequest\x1a%.redan.kv.v1.HashGetAndExpireResponse\x12_\n" +
+	"\x10HashGetAndDelete\x12$.redan.kv.v1.HashGetAndDeleteRequest\x1a%.redan.kv.v1.HashGetAndDeleteResponse\x12G\n" +
 	"\bListPush\x12\x1c.redan.kv.v1.ListPushRequest\x1a\x1d.redan.kv.v1.ListPushResponse\x12D\n" +
 	"\aListPop\x12\x1b.redan.kv.v1.ListPopRequest\x1a\x1c.redan.kv.v1.ListPopResponse\x12G\n" +
 	"\bListMove\x12\x1c.redan.kv.v1.ListMoveRequest\x1a\x1d.redan.kv.v1.ListMoveResponse\x12J\n" +
@@ -10793,7 +11775,7 @@ func file_redan_kv_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_redan_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_redan_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
+var file_redan_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
 var file_redan_kv_v1_kv_proto_goTypes = []any{
 	(ReadMode)(0),                      // 0: redan.kv.v1.ReadMode
 	(Versioning)(0),                    // 1: redan.kv.v1.Versioning
@@ -10844,119 +11826,130 @@ var file_redan_kv_v1_kv_proto_goTypes = []any{
 	(*HashIncrementResponse)(nil),      // 46: redan.kv.v1.HashIncrementResponse
 	(*HashScanRequest)(nil),            // 47: redan.kv.v1.HashScanRequest
 	(*HashScanResponse)(nil),           // 48: redan.kv.v1.HashScanResponse
-	(*ListPushRequest)(nil),            // 49: redan.kv.v1.ListPushRequest
-	(*ListPushResponse)(nil),           // 50: redan.kv.v1.ListPushResponse
-	(*ListPopRequest)(nil),             // 51: redan.kv.v1.ListPopRequest
-	(*ListPopResponse)(nil),            // 52: redan.kv.v1.ListPopResponse
-	(*ListMoveRequest)(nil),            // 53: redan.kv.v1.ListMoveRequest
-	(*ListMoveResponse)(nil),           // 54: redan.kv.v1.ListMoveResponse
-	(*ListRangeRequest)(nil),           // 55: redan.kv.v1.ListRangeRequest
-	(*ListRangeResponse)(nil),          // 56: redan.kv.v1.ListRangeResponse
-	(*ListLengthRequest)(nil),          // 57: redan.kv.v1.ListLengthRequest
-	(*ListLengthResponse)(nil),         // 58: redan.kv.v1.ListLengthResponse
-	(*ListTrimRequest)(nil),            // 59: redan.kv.v1.ListTrimRequest
-	(*ListTrimResponse)(nil),           // 60: redan.kv.v1.ListTrimResponse
-	(*SetAddRequest)(nil),              // 61: redan.kv.v1.SetAddRequest
-	(*SetAddResponse)(nil),             // 62: redan.kv.v1.SetAddResponse
-	(*SetRemoveRequest)(nil),           // 63: redan.kv.v1.SetRemoveRequest
-	(*SetRemoveResponse)(nil),          // 64: redan.kv.v1.SetRemoveResponse
-	(*SetContainsRequest)(nil),         // 65: redan.kv.v1.SetContainsRequest
-	(*SetContainsResponse)(nil),        // 66: redan.kv.v1.SetContainsResponse
-	(*SetMembersRequest)(nil),          // 67: redan.kv.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 68: redan.kv.v1.SetMembersResponse
-	(*SetScanRequest)(nil),             // 69: redan.kv.v1.SetScanRequest
-	(*SetScanResponse)(nil),            // 70: redan.kv.v1.SetScanResponse
-	(*SetPopRequest)(nil),              // 71: redan.kv.v1.SetPopRequest
-	(*SetPopResponse)(nil),             // 72: redan.kv.v1.SetPopResponse
-	(*SetCombineRequest)(nil),          // 73: redan.kv.v1.SetCombineRequest
-	(*SetCombineResponse)(nil),         // 74: redan.kv.v1.SetCombineResponse
-	(*ScoredMember)(nil),               // 75: redan.kv.v1.ScoredMember
-	(*SortedSetAddRequest)(nil),        // 76: redan.kv.v1.SortedSetAddRequest
-	(*SortedSetAddResponse)(nil),       // 77: redan.kv.v1.SortedSetAddResponse
-	(*SortedSetIncrementRequest)(nil),  // 78: redan.kv.v1.SortedSetIncrementRequest
-	(*SortedSetIncrementResponse)(nil), // 79: redan.kv.v1.SortedSetIncrementResponse
-	(*RankRange)(nil),                  // 80: redan.kv.v1.RankRange
-	(*ScoreRange)(nil),                 // 81: redan.kv.v1.ScoreRange
-	(*TextRange)(nil),                  // 82: redan.kv.v1.TextRange
-	(*SortedSetRemoveRequest)(nil),     // 83: redan.kv.v1.SortedSetRemoveRequest
-	(*SortedSetRemoveResponse)(nil),    // 84: redan.kv.v1.SortedSetRemoveResponse
-	(*SortedSetScoreRequest)(nil),      // 85: redan.kv.v1.SortedSetScoreRequest
-	(*ScoreLookup)(nil),                // 86: redan.kv.v1.ScoreLookup
-	(*SortedSetScoreResponse)(nil),     // 87: redan.kv.v1.SortedSetScoreResponse
-	(*SortedSetRankRequest)(nil),       // 88: redan.kv.v1.SortedSetRankRequest
-	(*SortedSetRankResponse)(nil),      // 89: redan.kv.v1.SortedSetRankResponse
-	(*SortedSetRangeRequest)(nil),      // 90: redan.kv.v1.SortedSetRangeRequest
-	(*SortedSetRangeResponse)(nil),     // 91: redan.kv.v1.SortedSetRangeResponse
-	(*SortedSetCountRequest)(nil),      // 92: redan.kv.v1.SortedSetCountRequest
-	(*SortedSetCountResponse)(nil),     // 93: redan.kv.v1.SortedSetCountResponse
-	(*SortedSetPopRequest)(nil),        // 94: redan.kv.v1.SortedSetPopRequest
-	(*SortedSetPopResponse)(nil),       // 95: redan.kv.v1.SortedSetPopResponse
-	(*Command)(nil),                    // 96: redan.kv.v1.Command
-	(*ExecuteRequest)(nil),             // 97: redan.kv.v1.ExecuteRequest
-	(*ExecuteResponse)(nil),            // 98: redan.kv.v1.ExecuteResponse
-	(*PipelineRequest)(nil),            // 99: redan.kv.v1.PipelineRequest
-	(*PipelineResponse)(nil),           // 100: redan.kv.v1.PipelineResponse
-	(*Compare)(nil),                    // 101: redan.kv.v1.Compare
-	(*TxnRequest)(nil),                 // 102: redan.kv.v1.TxnRequest
-	(*TxnResponse)(nil),                // 103: redan.kv.v1.TxnResponse
-	(*Value)(nil),                      // 104: redan.kv.v1.Value
-	(*ArrayValue)(nil),                 // 105: redan.kv.v1.ArrayValue
-	(*MapValue)(nil),                   // 106: redan.kv.v1.MapValue
-	(*MapEntry)(nil),                   // 107: redan.kv.v1.MapEntry
-	(*Verbatim)(nil),                   // 108: redan.kv.v1.Verbatim
-	(*CommandError)(nil),               // 109: redan.kv.v1.CommandError
-	(*KeyRange)(nil),                   // 110: redan.kv.v1.KeyRange
-	(*WatchPosition)(nil),              // 111: redan.kv.v1.WatchPosition
-	(*RangeRequest)(nil),               // 112: redan.kv.v1.RangeRequest
-	(*RangeEntry)(nil),                 // 113: redan.kv.v1.RangeEntry
-	(*RangeResponse)(nil),              // 114: redan.kv.v1.RangeResponse
-	(*DeleteRangeRequest)(nil),         // 115: redan.kv.v1.DeleteRangeRequest
-	(*DeleteRangeResponse)(nil),        // 116: redan.kv.v1.DeleteRangeResponse
-	(*CompareAndSwapRequest)(nil),      // 117: redan.kv.v1.CompareAndSwapRequest
-	(*CompareAndSwapResponse)(nil),     // 118: redan.kv.v1.CompareAndSwapResponse
-	(*LeaseGrantRequest)(nil),          // 119: redan.kv.v1.LeaseGrantRequest
-	(*LeaseGrantResponse)(nil),         // 120: redan.kv.v1.LeaseGrantResponse
-	(*LeaseKeepAliveRequest)(nil),      // 121: redan.kv.v1.LeaseKeepAliveRequest
-	(*LeaseKeepAliveResponse)(nil),     // 122: redan.kv.v1.LeaseKeepAliveResponse
-	(*LeaseRevokeRequest)(nil),         // 123: redan.kv.v1.LeaseRevokeRequest
-	(*LeaseRevokeResponse)(nil),        // 124: redan.kv.v1.LeaseRevokeResponse
-	(*LeaseGetRequest)(nil),            // 125: redan.kv.v1.LeaseGetRequest
-	(*KeyPlace)(nil),                   // 126: redan.kv.v1.KeyPlace
-	(*LeaseGetResponse)(nil),           // 127: redan.kv.v1.LeaseGetResponse
-	(*LeaseListRequest)(nil),           // 128: redan.kv.v1.LeaseListRequest
-	(*LeaseListResponse)(nil),          // 129: redan.kv.v1.LeaseListResponse
-	(*LockRequest)(nil),                // 130: redan.kv.v1.LockRequest
-	(*LockResponse)(nil),               // 131: redan.kv.v1.LockResponse
-	(*UnlockRequest)(nil),              // 132: redan.kv.v1.UnlockRequest
-	(*UnlockResponse)(nil),             // 133: redan.kv.v1.UnlockResponse
-	(*LockGetRequest)(nil),             // 134: redan.kv.v1.LockGetRequest
-	(*LockGetResponse)(nil),            // 135: redan.kv.v1.LockGetResponse
-	(*WatchRequest)(nil),               // 136: redan.kv.v1.WatchRequest
-	(*KeyChange)(nil),                  // 137: redan.kv.v1.KeyChange
-	(*WatchResponse)(nil),              // 138: redan.kv.v1.WatchResponse
-	(*durationpb.Duration)(nil),        // 139: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 140: google.protobuf.Timestamp
-	(structpb.NullValue)(0),            // 141: google.protobuf.NullValue
+	(*HashExpireRequest)(nil),          // 49: redan.kv.v1.HashExpireRequest
+	(*HashExpireResponse)(nil),         // 50: redan.kv.v1.HashExpireResponse
+	(*HashTtlRequest)(nil),             // 51: redan.kv.v1.HashTtlRequest
+	(*FieldTtl)(nil),                   // 52: redan.kv.v1.FieldTtl
+	(*HashTtlResponse)(nil),            // 53: redan.kv.v1.HashTtlResponse
+	(*HashSetWithExpiryRequest)(nil),   // 54: redan.kv.v1.HashSetWithExpiryRequest
+	(*HashSetWithExpiryResponse)(nil),  // 55: redan.kv.v1.HashSetWithExpiryResponse
+	(*HashGetAndExpireRequest)(nil),    // 56: redan.kv.v1.HashGetAndExpireRequest
+	(*HashGetAndExpireResponse)(nil),   // 57: redan.kv.v1.HashGetAndExpireResponse
+	(*HashGetAndDeleteRequest)(nil),    // 58: redan.kv.v1.HashGetAndDeleteRequest
+	(*HashGetAndDeleteResponse)(nil),   // 59: redan.kv.v1.HashGetAndDeleteResponse
+	(*ListPushRequest)(nil),            // 60: redan.kv.v1.ListPushRequest
+	(*ListPushResponse)(nil),           // 61: redan.kv.v1.ListPushResponse
+	(*ListPopRequest)(nil),             // 62: redan.kv.v1.ListPopRequest
+	(*ListPopResponse)(nil),            // 63: redan.kv.v1.ListPopResponse
+	(*ListMoveRequest)(nil),            // 64: redan.kv.v1.ListMoveRequest
+	(*ListMoveResponse)(nil),           // 65: redan.kv.v1.ListMoveResponse
+	(*ListRangeRequest)(nil),           // 66: redan.kv.v1.ListRangeRequest
+	(*ListRangeResponse)(nil),          // 67: redan.kv.v1.ListRangeResponse
+	(*ListLengthRequest)(nil),          // 68: redan.kv.v1.ListLengthRequest
+	(*ListLengthResponse)(nil),         // 69: redan.kv.v1.ListLengthResponse
+	(*ListTrimRequest)(nil),            // 70: redan.kv.v1.ListTrimRequest
+	(*ListTrimResponse)(nil),           // 71: redan.kv.v1.ListTrimResponse
+	(*SetAddRequest)(nil),              // 72: redan.kv.v1.SetAddRequest
+	(*SetAddResponse)(nil),             // 73: redan.kv.v1.SetAddResponse
+	(*SetRemoveRequest)(nil),           // 74: redan.kv.v1.SetRemoveRequest
+	(*SetRemoveResponse)(nil),          // 75: redan.kv.v1.SetRemoveResponse
+	(*SetContainsRequest)(nil),         // 76: redan.kv.v1.SetContainsRequest
+	(*SetContainsResponse)(nil),        // 77: redan.kv.v1.SetContainsResponse
+	(*SetMembersRequest)(nil),          // 78: redan.kv.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 79: redan.kv.v1.SetMembersResponse
+	(*SetScanRequest)(nil),             // 80: redan.kv.v1.SetScanRequest
+	(*SetScanResponse)(nil),            // 81: redan.kv.v1.SetScanResponse
+	(*SetPopRequest)(nil),              // 82: redan.kv.v1.SetPopRequest
+	(*SetPopResponse)(nil),             // 83: redan.kv.v1.SetPopResponse
+	(*SetCombineRequest)(nil),          // 84: redan.kv.v1.SetCombineRequest
+	(*SetCombineResponse)(nil),         // 85: redan.kv.v1.SetCombineResponse
+	(*ScoredMember)(nil),               // 86: redan.kv.v1.ScoredMember
+	(*SortedSetAddRequest)(nil),        // 87: redan.kv.v1.SortedSetAddRequest
+	(*SortedSetAddResponse)(nil),       // 88: redan.kv.v1.SortedSetAddResponse
+	(*SortedSetIncrementRequest)(nil),  // 89: redan.kv.v1.SortedSetIncrementRequest
+	(*SortedSetIncrementResponse)(nil), // 90: redan.kv.v1.SortedSetIncrementResponse
+	(*RankRange)(nil),                  // 91: redan.kv.v1.RankRange
+	(*ScoreRange)(nil),                 // 92: redan.kv.v1.ScoreRange
+	(*TextRange)(nil),                  // 93: redan.kv.v1.TextRange
+	(*SortedSetRemoveRequest)(nil),     // 94: redan.kv.v1.SortedSetRemoveRequest
+	(*SortedSetRemoveResponse)(nil),    // 95: redan.kv.v1.SortedSetRemoveResponse
+	(*SortedSetScoreRequest)(nil),      // 96: redan.kv.v1.SortedSetScoreRequest
+	(*ScoreLookup)(nil),                // 97: redan.kv.v1.ScoreLookup
+	(*SortedSetScoreResponse)(nil),     // 98: redan.kv.v1.SortedSetScoreResponse
+	(*SortedSetRankRequest)(nil),       // 99: redan.kv.v1.SortedSetRankRequest
+	(*SortedSetRankResponse)(nil),      // 100: redan.kv.v1.SortedSetRankResponse
+	(*SortedSetRangeRequest)(nil),      // 101: redan.kv.v1.SortedSetRangeRequest
+	(*SortedSetRangeResponse)(nil),     // 102: redan.kv.v1.SortedSetRangeResponse
+	(*SortedSetCountRequest)(nil),      // 103: redan.kv.v1.SortedSetCountRequest
+	(*SortedSetCountResponse)(nil),     // 104: redan.kv.v1.SortedSetCountResponse
+	(*SortedSetPopRequest)(nil),        // 105: redan.kv.v1.SortedSetPopRequest
+	(*SortedSetPopResponse)(nil),       // 106: redan.kv.v1.SortedSetPopResponse
+	(*Command)(nil),                    // 107: redan.kv.v1.Command
+	(*ExecuteRequest)(nil),             // 108: redan.kv.v1.ExecuteRequest
+	(*ExecuteResponse)(nil),            // 109: redan.kv.v1.ExecuteResponse
+	(*PipelineRequest)(nil),            // 110: redan.kv.v1.PipelineRequest
+	(*PipelineResponse)(nil),           // 111: redan.kv.v1.PipelineResponse
+	(*Compare)(nil),                    // 112: redan.kv.v1.Compare
+	(*TxnRequest)(nil),                 // 113: redan.kv.v1.TxnRequest
+	(*TxnResponse)(nil),                // 114: redan.kv.v1.TxnResponse
+	(*Value)(nil),                      // 115: redan.kv.v1.Value
+	(*ArrayValue)(nil),                 // 116: redan.kv.v1.ArrayValue
+	(*MapValue)(nil),                   // 117: redan.kv.v1.MapValue
+	(*MapEntry)(nil),                   // 118: redan.kv.v1.MapEntry
+	(*Verbatim)(nil),                   // 119: redan.kv.v1.Verbatim
+	(*CommandError)(nil),               // 120: redan.kv.v1.CommandError
+	(*KeyRange)(nil),                   // 121: redan.kv.v1.KeyRange
+	(*WatchPosition)(nil),              // 122: redan.kv.v1.WatchPosition
+	(*RangeRequest)(nil),               // 123: redan.kv.v1.RangeRequest
+	(*RangeEntry)(nil),                 // 124: redan.kv.v1.RangeEntry
+	(*RangeResponse)(nil),              // 125: redan.kv.v1.RangeResponse
+	(*DeleteRangeRequest)(nil),         // 126: redan.kv.v1.DeleteRangeRequest
+	(*DeleteRangeResponse)(nil),        // 127: redan.kv.v1.DeleteRangeResponse
+	(*CompareAndSwapRequest)(nil),      // 128: redan.kv.v1.CompareAndSwapRequest
+	(*CompareAndSwapResponse)(nil),     // 129: redan.kv.v1.CompareAndSwapResponse
+	(*LeaseGrantRequest)(nil),          // 130: redan.kv.v1.LeaseGrantRequest
+	(*LeaseGrantResponse)(nil),         // 131: redan.kv.v1.LeaseGrantResponse
+	(*LeaseKeepAliveRequest)(nil),      // 132: redan.kv.v1.LeaseKeepAliveRequest
+	(*LeaseKeepAliveResponse)(nil),     // 133: redan.kv.v1.LeaseKeepAliveResponse
+	(*LeaseRevokeRequest)(nil),         // 134: redan.kv.v1.LeaseRevokeRequest
+	(*LeaseRevokeResponse)(nil),        // 135: redan.kv.v1.LeaseRevokeResponse
+	(*LeaseGetRequest)(nil),            // 136: redan.kv.v1.LeaseGetRequest
+	(*KeyPlace)(nil),                   // 137: redan.kv.v1.KeyPlace
+	(*LeaseGetResponse)(nil),           // 138: redan.kv.v1.LeaseGetResponse
+	(*LeaseListRequest)(nil),           // 139: redan.kv.v1.LeaseListRequest
+	(*LeaseListResponse)(nil),          // 140: redan.kv.v1.LeaseListResponse
+	(*LockRequest)(nil),                // 141: redan.kv.v1.LockRequest
+	(*LockResponse)(nil),               // 142: redan.kv.v1.LockResponse
+	(*UnlockRequest)(nil),              // 143: redan.kv.v1.UnlockRequest
+	(*UnlockResponse)(nil),             // 144: redan.kv.v1.UnlockResponse
+	(*LockGetRequest)(nil),             // 145: redan.kv.v1.LockGetRequest
+	(*LockGetResponse)(nil),            // 146: redan.kv.v1.LockGetResponse
+	(*WatchRequest)(nil),               // 147: redan.kv.v1.WatchRequest
+	(*KeyChange)(nil),                  // 148: redan.kv.v1.KeyChange
+	(*WatchResponse)(nil),              // 149: redan.kv.v1.WatchResponse
+	(*durationpb.Duration)(nil),        // 150: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 151: google.protobuf.Timestamp
+	(structpb.NullValue)(0),            // 152: google.protobuf.NullValue
 }
 var file_redan_kv_v1_kv_proto_depIdxs = []int32{
 	1,   // 0: redan.kv.v1.GetRequest.versioning:type_name -> redan.kv.v1.Versioning
 	0,   // 1: redan.kv.v1.GetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
 	10,  // 2: redan.kv.v1.GetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	104, // 3: redan.kv.v1.GetResponse.collection:type_name -> redan.kv.v1.Value
-	139, // 4: redan.kv.v1.SetRequest.ttl:type_name -> google.protobuf.Duration
-	140, // 5: redan.kv.v1.SetRequest.expire_at:type_name -> google.protobuf.Timestamp
+	115, // 3: redan.kv.v1.GetResponse.collection:type_name -> redan.kv.v1.Value
+	150, // 4: redan.kv.v1.SetRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 5: redan.kv.v1.SetRequest.expire_at:type_name -> google.protobuf.Timestamp
 	2,   // 6: redan.kv.v1.SetRequest.condition:type_name -> redan.kv.v1.SetCondition
 	10,  // 7: redan.kv.v1.SetResponse.header:type_name -> redan.kv.v1.ResponseHeader
 	10,  // 8: redan.kv.v1.DeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
 	0,   // 9: redan.kv.v1.ExistsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
 	10,  // 10: redan.kv.v1.ExistsResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 11: redan.kv.v1.ExpireRequest.ttl:type_name -> google.protobuf.Duration
-	140, // 12: redan.kv.v1.ExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	150, // 11: redan.kv.v1.ExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 12: redan.kv.v1.ExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
 	3,   // 13: redan.kv.v1.ExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
 	10,  // 14: redan.kv.v1.ExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
 	0,   // 15: redan.kv.v1.TtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
 	10,  // 16: redan.kv.v1.TtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 17: redan.kv.v1.TtlResponse.ttl:type_name -> google.protobuf.Duration
+	150, // 17: redan.kv.v1.TtlResponse.ttl:type_name -> google.protobuf.Duration
 	10,  // 18: redan.kv.v1.IncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
 	0,   // 19: redan.kv.v1.MultiGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
 	10,  // 20: redan.kv.v1.MultiGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
@@ -10982,227 +11975,256 @@ var file_redan_kv_v1_kv_proto_depIdxs = []int32{
 	0,   // 40: redan.kv.v1.HashScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
 	10,  // 41: redan.kv.v1.HashScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
 	36,  // 42: redan.kv.v1.HashScanResponse.entries:type_name -> redan.kv.v1.FieldValue
-	4,   // 43: redan.kv.v1.ListPushRequest.end:type_name -> redan.kv.v1.ListEnd
-	10,  // 44: redan.kv.v1.ListPushResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	4,   // 45: redan.kv.v1.ListPopRequest.end:type_name -> redan.kv.v1.ListEnd
-	139, // 46: redan.kv.v1.ListPopRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 47: redan.kv.v1.ListPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	4,   // 48: redan.kv.v1.ListMoveRequest.source_end:type_name -> redan.kv.v1.ListEnd
-	4,   // 49: redan.kv.v1.ListMoveRequest.destination_end:type_name -> redan.kv.v1.ListEnd
-	139, // 50: redan.kv.v1.ListMoveRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 51: redan.kv.v1.ListMoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 52: redan.kv.v1.ListRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 53: redan.kv.v1.ListRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 54: redan.kv.v1.ListLengthRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 55: redan.kv.v1.ListLengthResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 56: redan.kv.v1.ListTrimResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 57: redan.kv.v1.SetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 58: redan.kv.v1.SetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 59: redan.kv.v1.SetContainsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 60: redan.kv.v1.SetContainsResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 61: redan.kv.v1.SetMembersRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 62: redan.kv.v1.SetMembersResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 63: redan.kv.v1.SetScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 64: redan.kv.v1.SetScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 65: redan.kv.v1.SetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	5,   // 66: redan.kv.v1.SetCombineRequest.operation:type_name -> redan.kv.v1.SetOperation
-	0,   // 67: redan.kv.v1.SetCombineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 68: redan.kv.v1.SetCombineResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	75,  // 69: redan.kv.v1.SortedSetAddRequest.entries:type_name -> redan.kv.v1.ScoredMember
-	6,   // 70: redan.kv.v1.SortedSetAddRequest.condition:type_name -> redan.kv.v1.ScoreCondition
-	10,  // 71: redan.kv.v1.SortedSetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 72: redan.kv.v1.SortedSetIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	80,  // 73: redan.kv.v1.SortedSetRemoveRequest.rank:type_name -> redan.kv.v1.RankRange
-	81,  // 74: redan.kv.v1.SortedSetRemoveRequest.score:type_name -> redan.kv.v1.ScoreRange
-	82,  // 75: redan.kv.v1.SortedSetRemoveRequest.text:type_name -> redan.kv.v1.TextRange
-	10,  // 76: redan.kv.v1.SortedSetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 77: redan.kv.v1.SortedSetScoreRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 78: redan.kv.v1.SortedSetScoreResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	86,  // 79: redan.kv.v1.SortedSetScoreResponse.lookups:type_name -> redan.kv.v1.ScoreLookup
-	0,   // 80: redan.kv.v1.SortedSetRankRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 81: redan.kv.v1.SortedSetRankResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	80,  // 82: redan.kv.v1.SortedSetRangeRequest.rank:type_name -> redan.kv.v1.RankRange
-	81,  // 83: redan.kv.v1.SortedSetRangeRequest.score:type_name -> redan.kv.v1.ScoreRange
-	82,  // 84: redan.kv.v1.SortedSetRangeRequest.text:type_name -> redan.kv.v1.TextRange
-	0,   // 85: redan.kv.v1.SortedSetRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 86: redan.kv.v1.SortedSetRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	75,  // 87: redan.kv.v1.SortedSetRangeResponse.entries:type_name -> redan.kv.v1.ScoredMember
-	81,  // 88: redan.kv.v1.SortedSetCountRequest.score:type_name -> redan.kv.v1.ScoreRange
-	82,  // 89: redan.kv.v1.SortedSetCountRequest.text:type_name -> redan.kv.v1.TextRange
-	0,   // 90: redan.kv.v1.SortedSetCountRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 91: redan.kv.v1.SortedSetCountResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 92: redan.kv.v1.SortedSetPopRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 93: redan.kv.v1.SortedSetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	75,  // 94: redan.kv.v1.SortedSetPopResponse.entries:type_name -> redan.kv.v1.ScoredMember
-	0,   // 95: redan.kv.v1.ExecuteRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 96: redan.kv.v1.ExecuteResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	104, // 97: redan.kv.v1.ExecuteResponse.value:type_name -> redan.kv.v1.Value
-	96,  // 98: redan.kv.v1.PipelineRequest.commands:type_name -> redan.kv.v1.Command
-	0,   // 99: redan.kv.v1.PipelineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 100: redan.kv.v1.PipelineResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	104, // 101: redan.kv.v1.PipelineResponse.values:type_name -> redan.kv.v1.Value
-	7,   // 102: redan.kv.v1.Compare.result:type_name -> redan.kv.v1.CompareResult
-	101, // 103: redan.kv.v1.TxnRequest.compare:type_name -> redan.kv.v1.Compare
-	96,  // 104: redan.kv.v1.TxnRequest.success:type_name -> redan.kv.v1.Command
-	96,  // 105: redan.kv.v1.TxnRequest.failure:type_name -> redan.kv.v1.Command
-	10,  // 106: redan.kv.v1.TxnResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	104, // 107: redan.kv.v1.TxnResponse.values:type_name -> redan.kv.v1.Value
-	141, // 108: redan.kv.v1.Value.null:type_name -> google.protobuf.NullValue
-	105, // 109: redan.kv.v1.Value.array:type_name -> redan.kv.v1.ArrayValue
-	105, // 110: redan.kv.v1.Value.set:type_name -> redan.kv.v1.ArrayValue
-	106, // 111: redan.kv.v1.Value.map:type_name -> redan.kv.v1.MapValue
-	109, // 112: redan.kv.v1.Value.error:type_name -> redan.kv.v1.CommandError
-	108, // 113: redan.kv.v1.Value.verbatim:type_name -> redan.kv.v1.Verbatim
-	104, // 114: redan.kv.v1.ArrayValue.values:type_name -> redan.kv.v1.Value
-	107, // 115: redan.kv.v1.MapValue.entries:type_name -> redan.kv.v1.MapEntry
-	104, // 116: redan.kv.v1.MapEntry.key:type_name -> redan.kv.v1.Value
-	104, // 117: redan.kv.v1.MapEntry.value:type_name -> redan.kv.v1.Value
-	8,   // 118: redan.kv.v1.CommandError.outcome:type_name -> redan.kv.v1.Outcome
-	110, // 119: redan.kv.v1.RangeRequest.range:type_name -> redan.kv.v1.KeyRange
-	0,   // 120: redan.kv.v1.RangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 121: redan.kv.v1.RangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	113, // 122: redan.kv.v1.RangeResponse.entries:type_name -> redan.kv.v1.RangeEntry
-	110, // 123: redan.kv.v1.DeleteRangeRequest.range:type_name -> redan.kv.v1.KeyRange
-	10,  // 124: redan.kv.v1.DeleteRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 125: redan.kv.v1.CompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
-	140, // 126: redan.kv.v1.CompareAndSwapRequest.expire_at:type_name -> google.protobuf.Timestamp
-	10,  // 127: redan.kv.v1.CompareAndSwapResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 128: redan.kv.v1.LeaseGrantRequest.ttl:type_name -> google.protobuf.Duration
-	10,  // 129: redan.kv.v1.LeaseGrantResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 130: redan.kv.v1.LeaseGrantResponse.ttl:type_name -> google.protobuf.Duration
-	10,  // 131: redan.kv.v1.LeaseKeepAliveResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 132: redan.kv.v1.LeaseKeepAliveResponse.ttl:type_name -> google.protobuf.Duration
-	10,  // 133: redan.kv.v1.LeaseRevokeResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 134: redan.kv.v1.LeaseGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 135: redan.kv.v1.LeaseGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 136: redan.kv.v1.LeaseGetResponse.remaining:type_name -> google.protobuf.Duration
-	139, // 137: redan.kv.v1.LeaseGetResponse.ttl:type_name -> google.protobuf.Duration
-	126, // 138: redan.kv.v1.LeaseGetResponse.keys:type_name -> redan.kv.v1.KeyPlace
-	0,   // 139: redan.kv.v1.LeaseListRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 140: redan.kv.v1.LeaseListResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	139, // 141: redan.kv.v1.LockRequest.wait:type_name -> google.protobuf.Duration
-	10,  // 142: redan.kv.v1.LockResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	10,  // 143: redan.kv.v1.UnlockResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	0,   // 144: redan.kv.v1.LockGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
-	10,  // 145: redan.kv.v1.LockGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	110, // 146: redan.kv.v1.WatchRequest.range:type_name -> redan.kv.v1.KeyRange
-	111, // 147: redan.kv.v1.WatchRequest.start:type_name -> redan.kv.v1.WatchPosition
-	139, // 148: redan.kv.v1.WatchRequest.progress_interval:type_name -> google.protobuf.Duration
-	9,   // 149: redan.kv.v1.KeyChange.kind:type_name -> redan.kv.v1.ChangeKind
-	10,  // 150: redan.kv.v1.WatchResponse.header:type_name -> redan.kv.v1.ResponseHeader
-	137, // 151: redan.kv.v1.WatchResponse.changes:type_name -> redan.kv.v1.KeyChange
-	111, // 152: redan.kv.v1.WatchResponse.next:type_name -> redan.kv.v1.WatchPosition
-	11,  // 153: redan.kv.v1.KVService.Get:input_type -> redan.kv.v1.GetRequest
-	13,  // 154: redan.kv.v1.KVService.Set:input_type -> redan.kv.v1.SetRequest
-	15,  // 155: redan.kv.v1.KVService.Delete:input_type -> redan.kv.v1.DeleteRequest
-	17,  // 156: redan.kv.v1.KVService.Exists:input_type -> redan.kv.v1.ExistsRequest
-	19,  // 157: redan.kv.v1.KVService.Expire:input_type -> redan.kv.v1.ExpireRequest
-	21,  // 158: redan.kv.v1.KVService.Ttl:input_type -> redan.kv.v1.TtlRequest
-	23,  // 159: redan.kv.v1.KVService.Increment:input_type -> redan.kv.v1.IncrementRequest
-	25,  // 160: redan.kv.v1.KVService.MultiGet:input_type -> redan.kv.v1.MultiGetRequest
-	29,  // 161: redan.kv.v1.KVService.MultiSet:input_type -> redan.kv.v1.MultiSetRequest
-	31,  // 162: redan.kv.v1.KVService.Scan:input_type -> redan.kv.v1.ScanRequest
-	34,  // 163: redan.kv.v1.KVService.ScanStream:input_type -> redan.kv.v1.ScanStreamRequest
-	112, // 164: redan.kv.v1.KVService.Range:input_type -> redan.kv.v1.RangeRequest
-	115, // 165: redan.kv.v1.KVService.DeleteRange:input_type -> redan.kv.v1.DeleteRangeRequest
-	117, // 166: redan.kv.v1.KVService.CompareAndSwap:input_type -> redan.kv.v1.CompareAndSwapRequest
-	37,  // 167: redan.kv.v1.KVService.HashSet:input_type -> redan.kv.v1.HashSetRequest
-	39,  // 168: redan.kv.v1.KVService.HashGet:input_type -> redan.kv.v1.HashGetRequest
-	41,  // 169: redan.kv.v1.KVService.HashGetAll:input_type -> redan.kv.v1.HashGetAllRequest
-	43,  // 170: redan.kv.v1.KVService.HashDelete:input_type -> redan.kv.v1.HashDeleteRequest
-	45,  // 171: redan.kv.v1.KVService.HashIncrement:input_type -> redan.kv.v1.HashIncrementRequest
-	47,  // 172: redan.kv.v1.KVService.HashScan:input_type -> redan.kv.v1.HashScanRequest
-	49,  // 173: redan.kv.v1.KVService.ListPush:input_type -> redan.kv.v1.ListPushRequest
-	51,  // 174: redan.kv.v1.KVService.ListPop:input_type -> redan.kv.v1.ListPopRequest
-	53,  // 175: redan.kv.v1.KVService.ListMove:input_type -> redan.kv.v1.ListMoveRequest
-	55,  // 176: redan.kv.v1.KVService.ListRange:input_type -> redan.kv.v1.ListRangeRequest
-	57,  // 177: redan.kv.v1.KVService.ListLength:input_type -> redan.kv.v1.ListLengthRequest
-	59,  // 178: redan.kv.v1.KVService.ListTrim:input_type -> redan.kv.v1.ListTrimRequest
-	61,  // 179: redan.kv.v1.KVService.SetAdd:input_type -> redan.kv.v1.SetAddRequest
-	63,  // 180: redan.kv.v1.KVService.SetRemove:input_type -> redan.kv.v1.SetRemoveRequest
-	65,  // 181: redan.kv.v1.KVService.SetContains:input_type -> redan.kv.v1.SetContainsRequest
-	67,  // 182: redan.kv.v1.KVService.SetMembers:input_type -> redan.kv.v1.SetMembersRequest
-	69,  // 183: redan.kv.v1.KVService.SetScan:input_type -> redan.kv.v1.SetScanRequest
-	71,  // 184: redan.kv.v1.KVService.SetPop:input_type -> redan.kv.v1.SetPopRequest
-	73,  // 185: redan.kv.v1.KVService.SetCombine:input_type -> redan.kv.v1.SetCombineRequest
-	76,  // 186: redan.kv.v1.KVService.SortedSetAdd:input_type -> redan.kv.v1.SortedSetAddRequest
-	78,  // 187: redan.kv.v1.KVService.SortedSetIncrement:input_type -> redan.kv.v1.SortedSetIncrementRequest
-	83,  // 188: redan.kv.v1.KVService.SortedSetRemove:input_type -> redan.kv.v1.SortedSetRemoveRequest
-	85,  // 189: redan.kv.v1.KVService.SortedSetScore:input_type -> redan.kv.v1.SortedSetScoreRequest
-	88,  // 190: redan.kv.v1.KVService.SortedSetRank:input_type -> redan.kv.v1.SortedSetRankRequest
-	90,  // 191: redan.kv.v1.KVService.SortedSetRange:input_type -> redan.kv.v1.SortedSetRangeRequest
-	92,  // 192: redan.kv.v1.KVService.SortedSetCount:input_type -> redan.kv.v1.SortedSetCountRequest
-	94,  // 193: redan.kv.v1.KVService.SortedSetPop:input_type -> redan.kv.v1.SortedSetPopRequest
-	97,  // 194: redan.kv.v1.KVService.Execute:input_type -> redan.kv.v1.ExecuteRequest
-	99,  // 195: redan.kv.v1.KVService.Pipeline:input_type -> redan.kv.v1.PipelineRequest
-	102, // 196: redan.kv.v1.KVService.Txn:input_type -> redan.kv.v1.TxnRequest
-	119, // 197: redan.kv.v1.KVService.LeaseGrant:input_type -> redan.kv.v1.LeaseGrantRequest
-	121, // 198: redan.kv.v1.KVService.LeaseKeepAlive:input_type -> redan.kv.v1.LeaseKeepAliveRequest
-	123, // 199: redan.kv.v1.KVService.LeaseRevoke:input_type -> redan.kv.v1.LeaseRevokeRequest
-	125, // 200: redan.kv.v1.KVService.LeaseGet:input_type -> redan.kv.v1.LeaseGetRequest
-	128, // 201: redan.kv.v1.KVService.LeaseList:input_type -> redan.kv.v1.LeaseListRequest
-	130, // 202: redan.kv.v1.KVService.Lock:input_type -> redan.kv.v1.LockRequest
-	132, // 203: redan.kv.v1.KVService.Unlock:input_type -> redan.kv.v1.UnlockRequest
-	134, // 204: redan.kv.v1.KVService.LockGet:input_type -> redan.kv.v1.LockGetRequest
-	136, // 205: redan.kv.v1.KVService.Watch:input_type -> redan.kv.v1.WatchRequest
-	12,  // 206: redan.kv.v1.KVService.Get:output_type -> redan.kv.v1.GetResponse
-	14,  // 207: redan.kv.v1.KVService.Set:output_type -> redan.kv.v1.SetResponse
-	16,  // 208: redan.kv.v1.KVService.Delete:output_type -> redan.kv.v1.DeleteResponse
-	18,  // 209: redan.kv.v1.KVService.Exists:output_type -> redan.kv.v1.ExistsResponse
-	20,  // 210: redan.kv.v1.KVService.Expire:output_type -> redan.kv.v1.ExpireResponse
-	22,  // 211: redan.kv.v1.KVService.Ttl:output_type -> redan.kv.v1.TtlResponse
-	24,  // 212: redan.kv.v1.KVService.Increment:output_type -> redan.kv.v1.IncrementResponse
-	27,  // 213: redan.kv.v1.KVService.MultiGet:output_type -> redan.kv.v1.MultiGetResponse
-	30,  // 214: redan.kv.v1.KVService.MultiSet:output_type -> redan.kv.v1.MultiSetResponse
-	33,  // 215: redan.kv.v1.KVService.Scan:output_type -> redan.kv.v1.ScanResponse
-	35,  // 216: redan.kv.v1.KVService.ScanStream:output_type -> redan.kv.v1.ScanStreamResponse
-	114, // 217: redan.kv.v1.KVService.Range:output_type -> redan.kv.v1.RangeResponse
-	116, // 218: redan.kv.v1.KVService.DeleteRange:output_type -> redan.kv.v1.DeleteRangeResponse
-	118, // 219: redan.kv.v1.KVService.CompareAndSwap:output_type -> redan.kv.v1.CompareAndSwapResponse
-	38,  // 220: redan.kv.v1.KVService.HashSet:output_type -> redan.kv.v1.HashSetResponse
-	40,  // 221: redan.kv.v1.KVService.HashGet:output_type -> redan.kv.v1.HashGetResponse
-	42,  // 222: redan.kv.v1.KVService.HashGetAll:output_type -> redan.kv.v1.HashGetAllResponse
-	44,  // 223: redan.kv.v1.KVService.HashDelete:output_type -> redan.kv.v1.HashDeleteResponse
-	46,  // 224: redan.kv.v1.KVService.HashIncrement:output_type -> redan.kv.v1.HashIncrementResponse
-	48,  // 225: redan.kv.v1.KVService.HashScan:output_type -> redan.kv.v1.HashScanResponse
-	50,  // 226: redan.kv.v1.KVService.ListPush:output_type -> redan.kv.v1.ListPushResponse
-	52,  // 227: redan.kv.v1.KVService.ListPop:output_type -> redan.kv.v1.ListPopResponse
-	54,  // 228: redan.kv.v1.KVService.ListMove:output_type -> redan.kv.v1.ListMoveResponse
-	56,  // 229: redan.kv.v1.KVService.ListRange:output_type -> redan.kv.v1.ListRangeResponse
-	58,  // 230: redan.kv.v1.KVService.ListLength:output_type -> redan.kv.v1.ListLengthResponse
-	60,  // 231: redan.kv.v1.KVService.ListTrim:output_type -> redan.kv.v1.ListTrimResponse
-	62,  // 232: redan.kv.v1.KVService.SetAdd:output_type -> redan.kv.v1.SetAddResponse
-	64,  // 233: redan.kv.v1.KVService.SetRemove:output_type -> redan.kv.v1.SetRemoveResponse
-	66,  // 234: redan.kv.v1.KVService.SetContains:output_type -> redan.kv.v1.SetContainsResponse
-	68,  // 235: redan.kv.v1.KVService.SetMembers:output_type -> redan.kv.v1.SetMembersResponse
-	70,  // 236: redan.kv.v1.KVService.SetScan:output_type -> redan.kv.v1.SetScanResponse
-	72,  // 237: redan.kv.v1.KVService.SetPop:output_type -> redan.kv.v1.SetPopResponse
-	74,  // 238: redan.kv.v1.KVService.SetCombine:output_type -> redan.kv.v1.SetCombineResponse
-	77,  // 239: redan.kv.v1.KVService.SortedSetAdd:output_type -> redan.kv.v1.SortedSetAddResponse
-	79,  // 240: redan.kv.v1.KVService.SortedSetIncrement:output_type -> redan.kv.v1.SortedSetIncrementResponse
-	84,  // 241: redan.kv.v1.KVService.SortedSetRemove:output_type -> redan.kv.v1.SortedSetRemoveResponse
-	87,  // 242: redan.kv.v1.KVService.SortedSetScore:output_type -> redan.kv.v1.SortedSetScoreResponse
-	89,  // 243: redan.kv.v1.KVService.SortedSetRank:output_type -> redan.kv.v1.SortedSetRankResponse
-	91,  // 244: redan.kv.v1.KVService.SortedSetRange:output_type -> redan.kv.v1.SortedSetRangeResponse
-	93,  // 245: redan.kv.v1.KVService.SortedSetCount:output_type -> redan.kv.v1.SortedSetCountResponse
-	95,  // 246: redan.kv.v1.KVService.SortedSetPop:output_type -> redan.kv.v1.SortedSetPopResponse
-	98,  // 247: redan.kv.v1.KVService.Execute:output_type -> redan.kv.v1.ExecuteResponse
-	100, // 248: redan.kv.v1.KVService.Pipeline:output_type -> redan.kv.v1.PipelineResponse
-	103, // 249: redan.kv.v1.KVService.Txn:output_type -> redan.kv.v1.TxnResponse
-	120, // 250: redan.kv.v1.KVService.LeaseGrant:output_type -> redan.kv.v1.LeaseGrantResponse
-	122, // 251: redan.kv.v1.KVService.LeaseKeepAlive:output_type -> redan.kv.v1.LeaseKeepAliveResponse
-	124, // 252: redan.kv.v1.KVService.LeaseRevoke:output_type -> redan.kv.v1.LeaseRevokeResponse
-	127, // 253: redan.kv.v1.KVService.LeaseGet:output_type -> redan.kv.v1.LeaseGetResponse
-	129, // 254: redan.kv.v1.KVService.LeaseList:output_type -> redan.kv.v1.LeaseListResponse
-	131, // 255: redan.kv.v1.KVService.Lock:output_type -> redan.kv.v1.LockResponse
-	133, // 256: redan.kv.v1.KVService.Unlock:output_type -> redan.kv.v1.UnlockResponse
-	135, // 257: redan.kv.v1.KVService.LockGet:output_type -> redan.kv.v1.LockGetResponse
-	138, // 258: redan.kv.v1.KVService.Watch:output_type -> redan.kv.v1.WatchResponse
-	206, // [206:259] is the sub-list for method output_type
-	153, // [153:206] is the sub-list for method input_type
-	153, // [153:153] is the sub-list for extension type_name
-	153, // [153:153] is the sub-list for extension extendee
-	0,   // [0:153] is the sub-list for field type_name
+	150, // 43: redan.kv.v1.HashExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 44: redan.kv.v1.HashExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	3,   // 45: redan.kv.v1.HashExpireRequest.condition:type_name -> redan.kv.v1.ExpireCondition
+	10,  // 46: redan.kv.v1.HashExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 47: redan.kv.v1.HashTtlRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	150, // 48: redan.kv.v1.FieldTtl.ttl:type_name -> google.protobuf.Duration
+	10,  // 49: redan.kv.v1.HashTtlResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	52,  // 50: redan.kv.v1.HashTtlResponse.ttls:type_name -> redan.kv.v1.FieldTtl
+	36,  // 51: redan.kv.v1.HashSetWithExpiryRequest.entries:type_name -> redan.kv.v1.FieldValue
+	150, // 52: redan.kv.v1.HashSetWithExpiryRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 53: redan.kv.v1.HashSetWithExpiryRequest.expire_at:type_name -> google.protobuf.Timestamp
+	2,   // 54: redan.kv.v1.HashSetWithExpiryRequest.condition:type_name -> redan.kv.v1.SetCondition
+	10,  // 55: redan.kv.v1.HashSetWithExpiryResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 56: redan.kv.v1.HashGetAndExpireRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 57: redan.kv.v1.HashGetAndExpireRequest.expire_at:type_name -> google.protobuf.Timestamp
+	10,  // 58: redan.kv.v1.HashGetAndExpireResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 59: redan.kv.v1.HashGetAndExpireResponse.lookups:type_name -> redan.kv.v1.Lookup
+	10,  // 60: redan.kv.v1.HashGetAndDeleteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	26,  // 61: redan.kv.v1.HashGetAndDeleteResponse.lookups:type_name -> redan.kv.v1.Lookup
+	4,   // 62: redan.kv.v1.ListPushRequest.end:type_name -> redan.kv.v1.ListEnd
+	10,  // 63: redan.kv.v1.ListPushResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	4,   // 64: redan.kv.v1.ListPopRequest.end:type_name -> redan.kv.v1.ListEnd
+	150, // 65: redan.kv.v1.ListPopRequest.wait:type_name -> google.protobuf.Duration
+	10,  // 66: redan.kv.v1.ListPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	4,   // 67: redan.kv.v1.ListMoveRequest.source_end:type_name -> redan.kv.v1.ListEnd
+	4,   // 68: redan.kv.v1.ListMoveRequest.destination_end:type_name -> redan.kv.v1.ListEnd
+	150, // 69: redan.kv.v1.ListMoveRequest.wait:type_name -> google.protobuf.Duration
+	10,  // 70: redan.kv.v1.ListMoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 71: redan.kv.v1.ListRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 72: redan.kv.v1.ListRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 73: redan.kv.v1.ListLengthRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 74: redan.kv.v1.ListLengthResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 75: redan.kv.v1.ListTrimResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 76: redan.kv.v1.SetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 77: redan.kv.v1.SetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 78: redan.kv.v1.SetContainsRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 79: redan.kv.v1.SetContainsResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 80: redan.kv.v1.SetMembersRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 81: redan.kv.v1.SetMembersResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 82: redan.kv.v1.SetScanRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 83: redan.kv.v1.SetScanResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 84: redan.kv.v1.SetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	5,   // 85: redan.kv.v1.SetCombineRequest.operation:type_name -> redan.kv.v1.SetOperation
+	0,   // 86: redan.kv.v1.SetCombineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 87: redan.kv.v1.SetCombineResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 88: redan.kv.v1.SortedSetAddRequest.entries:type_name -> redan.kv.v1.ScoredMember
+	6,   // 89: redan.kv.v1.SortedSetAddRequest.condition:type_name -> redan.kv.v1.ScoreCondition
+	10,  // 90: redan.kv.v1.SortedSetAddResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 91: redan.kv.v1.SortedSetIncrementResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	91,  // 92: redan.kv.v1.SortedSetRemoveRequest.rank:type_name -> redan.kv.v1.RankRange
+	92,  // 93: redan.kv.v1.SortedSetRemoveRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 94: redan.kv.v1.SortedSetRemoveRequest.text:type_name -> redan.kv.v1.TextRange
+	10,  // 95: redan.kv.v1.SortedSetRemoveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 96: redan.kv.v1.SortedSetScoreRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 97: redan.kv.v1.SortedSetScoreResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	97,  // 98: redan.kv.v1.SortedSetScoreResponse.lookups:type_name -> redan.kv.v1.ScoreLookup
+	0,   // 99: redan.kv.v1.SortedSetRankRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 100: redan.kv.v1.SortedSetRankResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	91,  // 101: redan.kv.v1.SortedSetRangeRequest.rank:type_name -> redan.kv.v1.RankRange
+	92,  // 102: redan.kv.v1.SortedSetRangeRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 103: redan.kv.v1.SortedSetRangeRequest.text:type_name -> redan.kv.v1.TextRange
+	0,   // 104: redan.kv.v1.SortedSetRangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 105: redan.kv.v1.SortedSetRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 106: redan.kv.v1.SortedSetRangeResponse.entries:type_name -> redan.kv.v1.ScoredMember
+	92,  // 107: redan.kv.v1.SortedSetCountRequest.score:type_name -> redan.kv.v1.ScoreRange
+	93,  // 108: redan.kv.v1.SortedSetCountRequest.text:type_name -> redan.kv.v1.TextRange
+	0,   // 109: redan.kv.v1.SortedSetCountRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 110: redan.kv.v1.SortedSetCountResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 111: redan.kv.v1.SortedSetPopRequest.wait:type_name -> google.protobuf.Duration
+	10,  // 112: redan.kv.v1.SortedSetPopResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	86,  // 113: redan.kv.v1.SortedSetPopResponse.entries:type_name -> redan.kv.v1.ScoredMember
+	0,   // 114: redan.kv.v1.ExecuteRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 115: redan.kv.v1.ExecuteResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 116: redan.kv.v1.ExecuteResponse.value:type_name -> redan.kv.v1.Value
+	107, // 117: redan.kv.v1.PipelineRequest.commands:type_name -> redan.kv.v1.Command
+	0,   // 118: redan.kv.v1.PipelineRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 119: redan.kv.v1.PipelineResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 120: redan.kv.v1.PipelineResponse.values:type_name -> redan.kv.v1.Value
+	7,   // 121: redan.kv.v1.Compare.result:type_name -> redan.kv.v1.CompareResult
+	112, // 122: redan.kv.v1.TxnRequest.compare:type_name -> redan.kv.v1.Compare
+	107, // 123: redan.kv.v1.TxnRequest.success:type_name -> redan.kv.v1.Command
+	107, // 124: redan.kv.v1.TxnRequest.failure:type_name -> redan.kv.v1.Command
+	10,  // 125: redan.kv.v1.TxnResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	115, // 126: redan.kv.v1.TxnResponse.values:type_name -> redan.kv.v1.Value
+	152, // 127: redan.kv.v1.Value.null:type_name -> google.protobuf.NullValue
+	116, // 128: redan.kv.v1.Value.array:type_name -> redan.kv.v1.ArrayValue
+	116, // 129: redan.kv.v1.Value.set:type_name -> redan.kv.v1.ArrayValue
+	117, // 130: redan.kv.v1.Value.map:type_name -> redan.kv.v1.MapValue
+	120, // 131: redan.kv.v1.Value.error:type_name -> redan.kv.v1.CommandError
+	119, // 132: redan.kv.v1.Value.verbatim:type_name -> redan.kv.v1.Verbatim
+	115, // 133: redan.kv.v1.ArrayValue.values:type_name -> redan.kv.v1.Value
+	118, // 134: redan.kv.v1.MapValue.entries:type_name -> redan.kv.v1.MapEntry
+	115, // 135: redan.kv.v1.MapEntry.key:type_name -> redan.kv.v1.Value
+	115, // 136: redan.kv.v1.MapEntry.value:type_name -> redan.kv.v1.Value
+	8,   // 137: redan.kv.v1.CommandError.outcome:type_name -> redan.kv.v1.Outcome
+	121, // 138: redan.kv.v1.RangeRequest.range:type_name -> redan.kv.v1.KeyRange
+	0,   // 139: redan.kv.v1.RangeRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 140: redan.kv.v1.RangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	124, // 141: redan.kv.v1.RangeResponse.entries:type_name -> redan.kv.v1.RangeEntry
+	121, // 142: redan.kv.v1.DeleteRangeRequest.range:type_name -> redan.kv.v1.KeyRange
+	10,  // 143: redan.kv.v1.DeleteRangeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 144: redan.kv.v1.CompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
+	151, // 145: redan.kv.v1.CompareAndSwapRequest.expire_at:type_name -> google.protobuf.Timestamp
+	10,  // 146: redan.kv.v1.CompareAndSwapResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 147: redan.kv.v1.LeaseGrantRequest.ttl:type_name -> google.protobuf.Duration
+	10,  // 148: redan.kv.v1.LeaseGrantResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 149: redan.kv.v1.LeaseGrantResponse.ttl:type_name -> google.protobuf.Duration
+	10,  // 150: redan.kv.v1.LeaseKeepAliveResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 151: redan.kv.v1.LeaseKeepAliveResponse.ttl:type_name -> google.protobuf.Duration
+	10,  // 152: redan.kv.v1.LeaseRevokeResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 153: redan.kv.v1.LeaseGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 154: redan.kv.v1.LeaseGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 155: redan.kv.v1.LeaseGetResponse.remaining:type_name -> google.protobuf.Duration
+	150, // 156: redan.kv.v1.LeaseGetResponse.ttl:type_name -> google.protobuf.Duration
+	137, // 157: redan.kv.v1.LeaseGetResponse.keys:type_name -> redan.kv.v1.KeyPlace
+	0,   // 158: redan.kv.v1.LeaseListRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 159: redan.kv.v1.LeaseListResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	150, // 160: redan.kv.v1.LockRequest.wait:type_name -> google.protobuf.Duration
+	10,  // 161: redan.kv.v1.LockResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	10,  // 162: redan.kv.v1.UnlockResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	0,   // 163: redan.kv.v1.LockGetRequest.read_mode:type_name -> redan.kv.v1.ReadMode
+	10,  // 164: redan.kv.v1.LockGetResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	121, // 165: redan.kv.v1.WatchRequest.range:type_name -> redan.kv.v1.KeyRange
+	122, // 166: redan.kv.v1.WatchRequest.start:type_name -> redan.kv.v1.WatchPosition
+	150, // 167: redan.kv.v1.WatchRequest.progress_interval:type_name -> google.protobuf.Duration
+	9,   // 168: redan.kv.v1.KeyChange.kind:type_name -> redan.kv.v1.ChangeKind
+	10,  // 169: redan.kv.v1.WatchResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	148, // 170: redan.kv.v1.WatchResponse.changes:type_name -> redan.kv.v1.KeyChange
+	122, // 171: redan.kv.v1.WatchResponse.next:type_name -> redan.kv.v1.WatchPosition
+	11,  // 172: redan.kv.v1.KVService.Get:input_type -> redan.kv.v1.GetRequest
+	13,  // 173: redan.kv.v1.KVService.Set:input_type -> redan.kv.v1.SetRequest
+	15,  // 174: redan.kv.v1.KVService.Delete:input_type -> redan.kv.v1.DeleteRequest
+	17,  // 175: redan.kv.v1.KVService.Exists:input_type -> redan.kv.v1.ExistsRequest
+	19,  // 176: redan.kv.v1.KVService.Expire:input_type -> redan.kv.v1.ExpireRequest
+	21,  // 177: redan.kv.v1.KVService.Ttl:input_type -> redan.kv.v1.TtlRequest
+	23,  // 178: redan.kv.v1.KVService.Increment:input_type -> redan.kv.v1.IncrementRequest
+	25,  // 179: redan.kv.v1.KVService.MultiGet:input_type -> redan.kv.v1.MultiGetRequest
+	29,  // 180: redan.kv.v1.KVService.MultiSet:input_type -> redan.kv.v1.MultiSetRequest
+	31,  // 181: redan.kv.v1.KVService.Scan:input_type -> redan.kv.v1.ScanRequest
+	34,  // 182: redan.kv.v1.KVService.ScanStream:input_type -> redan.kv.v1.ScanStreamRequest
+	123, // 183: redan.kv.v1.KVService.Range:input_type -> redan.kv.v1.RangeRequest
+	126, // 184: redan.kv.v1.KVService.DeleteRange:input_type -> redan.kv.v1.DeleteRangeRequest
+	128, // 185: redan.kv.v1.KVService.CompareAndSwap:input_type -> redan.kv.v1.CompareAndSwapRequest
+	37,  // 186: redan.kv.v1.KVService.HashSet:input_type -> redan.kv.v1.HashSetRequest
+	39,  // 187: redan.kv.v1.KVService.HashGet:input_type -> redan.kv.v1.HashGetRequest
+	41,  // 188: redan.kv.v1.KVService.HashGetAll:input_type -> redan.kv.v1.HashGetAllRequest
+	43,  // 189: redan.kv.v1.KVService.HashDelete:input_type -> redan.kv.v1.HashDeleteRequest
+	45,  // 190: redan.kv.v1.KVService.HashIncrement:input_type -> redan.kv.v1.HashIncrementRequest
+	47,  // 191: redan.kv.v1.KVService.HashScan:input_type -> redan.kv.v1.HashScanRequest
+	49,  // 192: redan.kv.v1.KVService.HashExpire:input_type -> redan.kv.v1.HashExpireRequest
+	51,  // 193: redan.kv.v1.KVService.HashTtl:input_type -> redan.kv.v1.HashTtlRequest
+	54,  // 194: redan.kv.v1.KVService.HashSetWithExpiry:input_type -> redan.kv.v1.HashSetWithExpiryRequest
+	56,  // 195: redan.kv.v1.KVService.HashGetAndExpire:input_type -> redan.kv.v1.HashGetAndExpireRequest
+	58,  // 196: redan.kv.v1.KVService.HashGetAndDelete:input_type -> redan.kv.v1.HashGetAndDeleteRequest
+	60,  // 197: redan.kv.v1.KVService.ListPush:input_type -> redan.kv.v1.ListPushRequest
+	62,  // 198: redan.kv.v1.KVService.ListPop:input_type -> redan.kv.v1.ListPopRequest
+	64,  // 199: redan.kv.v1.KVService.ListMove:input_type -> redan.kv.v1.ListMoveRequest
+	66,  // 200: redan.kv.v1.KVService.ListRange:input_type -> redan.kv.v1.ListRangeRequest
+	68,  // 201: redan.kv.v1.KVService.ListLength:input_type -> redan.kv.v1.ListLengthRequest
+	70,  // 202: redan.kv.v1.KVService.ListTrim:input_type -> redan.kv.v1.ListTrimRequest
+	72,  // 203: redan.kv.v1.KVService.SetAdd:input_type -> redan.kv.v1.SetAddRequest
+	74,  // 204: redan.kv.v1.KVService.SetRemove:input_type -> redan.kv.v1.SetRemoveRequest
+	76,  // 205: redan.kv.v1.KVService.SetContains:input_type -> redan.kv.v1.SetContainsRequest
+	78,  // 206: redan.kv.v1.KVService.SetMembers:input_type -> redan.kv.v1.SetMembersRequest
+	80,  // 207: redan.kv.v1.KVService.SetScan:input_type -> redan.kv.v1.SetScanRequest
+	82,  // 208: redan.kv.v1.KVService.SetPop:input_type -> redan.kv.v1.SetPopRequest
+	84,  // 209: redan.kv.v1.KVService.SetCombine:input_type -> redan.kv.v1.SetCombineRequest
+	87,  // 210: redan.kv.v1.KVService.SortedSetAdd:input_type -> redan.kv.v1.SortedSetAddRequest
+	89,  // 211: redan.kv.v1.KVService.SortedSetIncrement:input_type -> redan.kv.v1.SortedSetIncrementRequest
+	94,  // 212: redan.kv.v1.KVService.SortedSetRemove:input_type -> redan.kv.v1.SortedSetRemoveRequest
+	96,  // 213: redan.kv.v1.KVService.SortedSetScore:input_type -> redan.kv.v1.SortedSetScoreRequest
+	99,  // 214: redan.kv.v1.KVService.SortedSetRank:input_type -> redan.kv.v1.SortedSetRankRequest
+	101, // 215: redan.kv.v1.KVService.SortedSetRange:input_type -> redan.kv.v1.SortedSetRangeRequest
+	103, // 216: redan.kv.v1.KVService.SortedSetCount:input_type -> redan.kv.v1.SortedSetCountRequest
+	105, // 217: redan.kv.v1.KVService.SortedSetPop:input_type -> redan.kv.v1.SortedSetPopRequest
+	108, // 218: redan.kv.v1.KVService.Execute:input_type -> redan.kv.v1.ExecuteRequest
+	110, // 219: redan.kv.v1.KVService.Pipeline:input_type -> redan.kv.v1.PipelineRequest
+	113, // 220: redan.kv.v1.KVService.Txn:input_type -> redan.kv.v1.TxnRequest
+	130, // 221: redan.kv.v1.KVService.LeaseGrant:input_type -> redan.kv.v1.LeaseGrantRequest
+	132, // 222: redan.kv.v1.KVService.LeaseKeepAlive:input_type -> redan.kv.v1.LeaseKeepAliveRequest
+	134, // 223: redan.kv.v1.KVService.LeaseRevoke:input_type -> redan.kv.v1.LeaseRevokeRequest
+	136, // 224: redan.kv.v1.KVService.LeaseGet:input_type -> redan.kv.v1.LeaseGetRequest
+	139, // 225: redan.kv.v1.KVService.LeaseList:input_type -> redan.kv.v1.LeaseListRequest
+	141, // 226: redan.kv.v1.KVService.Lock:input_type -> redan.kv.v1.LockRequest
+	143, // 227: redan.kv.v1.KVService.Unlock:input_type -> redan.kv.v1.UnlockRequest
+	145, // 228: redan.kv.v1.KVService.LockGet:input_type -> redan.kv.v1.LockGetRequest
+	147, // 229: redan.kv.v1.KVService.Watch:input_type -> redan.kv.v1.WatchRequest
+	12,  // 230: redan.kv.v1.KVService.Get:output_type -> redan.kv.v1.GetResponse
+	14,  // 231: redan.kv.v1.KVService.Set:output_type -> redan.kv.v1.SetResponse
+	16,  // 232: redan.kv.v1.KVService.Delete:output_type -> redan.kv.v1.DeleteResponse
+	18,  // 233: redan.kv.v1.KVService.Exists:output_type -> redan.kv.v1.ExistsResponse
+	20,  // 234: redan.kv.v1.KVService.Expire:output_type -> redan.kv.v1.ExpireResponse
+	22,  // 235: redan.kv.v1.KVService.Ttl:output_type -> redan.kv.v1.TtlResponse
+	24,  // 236: redan.kv.v1.KVService.Increment:output_type -> redan.kv.v1.IncrementResponse
+	27,  // 237: redan.kv.v1.KVService.MultiGet:output_type -> redan.kv.v1.MultiGetResponse
+	30,  // 238: redan.kv.v1.KVService.MultiSet:output_type -> redan.kv.v1.MultiSetResponse
+	33,  // 239: redan.kv.v1.KVService.Scan:output_type -> redan.kv.v1.ScanResponse
+	35,  // 240: redan.kv.v1.KVService.ScanStream:output_type -> redan.kv.v1.ScanStreamResponse
+	125, // 241: redan.kv.v1.KVService.Range:output_type -> redan.kv.v1.RangeResponse
+	127, // 242: redan.kv.v1.KVService.DeleteRange:output_type -> redan.kv.v1.DeleteRangeResponse
+	129, // 243: redan.kv.v1.KVService.CompareAndSwap:output_type -> redan.kv.v1.CompareAndSwapResponse
+	38,  // 244: redan.kv.v1.KVService.HashSet:output_type -> redan.kv.v1.HashSetResponse
+	40,  // 245: redan.kv.v1.KVService.HashGet:output_type -> redan.kv.v1.HashGetResponse
+	42,  // 246: redan.kv.v1.KVService.HashGetAll:output_type -> redan.kv.v1.HashGetAllResponse
+	44,  // 247: redan.kv.v1.KVService.HashDelete:output_type -> redan.kv.v1.HashDeleteResponse
+	46,  // 248: redan.kv.v1.KVService.HashIncrement:output_type -> redan.kv.v1.HashIncrementResponse
+	48,  // 249: redan.kv.v1.KVService.HashScan:output_type -> redan.kv.v1.HashScanResponse
+	50,  // 250: redan.kv.v1.KVService.HashExpire:output_type -> redan.kv.v1.HashExpireResponse
+	53,  // 251: redan.kv.v1.KVService.HashTtl:output_type -> redan.kv.v1.HashTtlResponse
+	55,  // 252: redan.kv.v1.KVService.HashSetWithExpiry:output_type -> redan.kv.v1.HashSetWithExpiryResponse
+	57,  // 253: redan.kv.v1.KVService.HashGetAndExpire:output_type -> redan.kv.v1.HashGetAndExpireResponse
+	59,  // 254: redan.kv.v1.KVService.HashGetAndDelete:output_type -> redan.kv.v1.HashGetAndDeleteResponse
+	61,  // 255: redan.kv.v1.KVService.ListPush:output_type -> redan.kv.v1.ListPushResponse
+	63,  // 256: redan.kv.v1.KVService.ListPop:output_type -> redan.kv.v1.ListPopResponse
+	65,  // 257: redan.kv.v1.KVService.ListMove:output_type -> redan.kv.v1.ListMoveResponse
+	67,  // 258: redan.kv.v1.KVService.ListRange:output_type -> redan.kv.v1.ListRangeResponse
+	69,  // 259: redan.kv.v1.KVService.ListLength:output_type -> redan.kv.v1.ListLengthResponse
+	71,  // 260: redan.kv.v1.KVService.ListTrim:output_type -> redan.kv.v1.ListTrimResponse
+	73,  // 261: redan.kv.v1.KVService.SetAdd:output_type -> redan.kv.v1.SetAddResponse
+	75,  // 262: redan.kv.v1.KVService.SetRemove:output_type -> redan.kv.v1.SetRemoveResponse
+	77,  // 263: redan.kv.v1.KVService.SetContains:output_type -> redan.kv.v1.SetContainsResponse
+	79,  // 264: redan.kv.v1.KVService.SetMembers:output_type -> redan.kv.v1.SetMembersResponse
+	81,  // 265: redan.kv.v1.KVService.SetScan:output_type -> redan.kv.v1.SetScanResponse
+	83,  // 266: redan.kv.v1.KVService.SetPop:output_type -> redan.kv.v1.SetPopResponse
+	85,  // 267: redan.kv.v1.KVService.SetCombine:output_type -> redan.kv.v1.SetCombineResponse
+	88,  // 268: redan.kv.v1.KVService.SortedSetAdd:output_type -> redan.kv.v1.SortedSetAddResponse
+	90,  // 269: redan.kv.v1.KVService.SortedSetIncrement:output_type -> redan.kv.v1.SortedSetIncrementResponse
+	95,  // 270: redan.kv.v1.KVService.SortedSetRemove:output_type -> redan.kv.v1.SortedSetRemoveResponse
+	98,  // 271: redan.kv.v1.KVService.SortedSetScore:output_type -> redan.kv.v1.SortedSetScoreResponse
+	100, // 272: redan.kv.v1.KVService.SortedSetRank:output_type -> redan.kv.v1.SortedSetRankResponse
+	102, // 273: redan.kv.v1.KVService.SortedSetRange:output_type -> redan.kv.v1.SortedSetRangeResponse
+	104, // 274: redan.kv.v1.KVService.SortedSetCount:output_type -> redan.kv.v1.SortedSetCountResponse
+	106, // 275: redan.kv.v1.KVService.SortedSetPop:output_type -> redan.kv.v1.SortedSetPopResponse
+	109, // 276: redan.kv.v1.KVService.Execute:output_type -> redan.kv.v1.ExecuteResponse
+	111, // 277: redan.kv.v1.KVService.Pipeline:output_type -> redan.kv.v1.PipelineResponse
+	114, // 278: redan.kv.v1.KVService.Txn:output_type -> redan.kv.v1.TxnResponse
+	131, // 279: redan.kv.v1.KVService.LeaseGrant:output_type -> redan.kv.v1.LeaseGrantResponse
+	133, // 280: redan.kv.v1.KVService.LeaseKeepAlive:output_type -> redan.kv.v1.LeaseKeepAliveResponse
+	135, // 281: redan.kv.v1.KVService.LeaseRevoke:output_type -> redan.kv.v1.LeaseRevokeResponse
+	138, // 282: redan.kv.v1.KVService.LeaseGet:output_type -> redan.kv.v1.LeaseGetResponse
+	140, // 283: redan.kv.v1.KVService.LeaseList:output_type -> redan.kv.v1.LeaseListResponse
+	142, // 284: redan.kv.v1.KVService.Lock:output_type -> redan.kv.v1.LockResponse
+	144, // 285: redan.kv.v1.KVService.Unlock:output_type -> redan.kv.v1.UnlockResponse
+	146, // 286: redan.kv.v1.KVService.LockGet:output_type -> redan.kv.v1.LockGetResponse
+	149, // 287: redan.kv.v1.KVService.Watch:output_type -> redan.kv.v1.WatchResponse
+	230, // [230:288] is the sub-list for method output_type
+	172, // [172:230] is the sub-list for method input_type
+	172, // [172:172] is the sub-list for extension type_name
+	172, // [172:172] is the sub-list for extension extendee
+	0,   // [0:172] is the sub-list for field type_name
 }
 
 func init() { file_redan_kv_v1_kv_proto_init() }
@@ -11227,39 +12249,54 @@ func file_redan_kv_v1_kv_proto_init() {
 	file_redan_kv_v1_kv_proto_msgTypes[16].OneofWrappers = []any{}
 	file_redan_kv_v1_kv_proto_msgTypes[22].OneofWrappers = []any{}
 	file_redan_kv_v1_kv_proto_msgTypes[35].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[42].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[44].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[45].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[49].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[63].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[68].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[70].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[71].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[72].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[73].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[39].OneofWrappers = []any{
+		(*HashExpireRequest_Ttl)(nil),
+		(*HashExpireRequest_ExpireAt)(nil),
+		(*HashExpireRequest_Persist)(nil),
+	}
+	file_redan_kv_v1_kv_proto_msgTypes[44].OneofWrappers = []any{
+		(*HashSetWithExpiryRequest_Ttl)(nil),
+		(*HashSetWithExpiryRequest_ExpireAt)(nil),
+		(*HashSetWithExpiryRequest_KeepTtl)(nil),
+	}
+	file_redan_kv_v1_kv_proto_msgTypes[46].OneofWrappers = []any{
+		(*HashGetAndExpireRequest_Ttl)(nil),
+		(*HashGetAndExpireRequest_ExpireAt)(nil),
+		(*HashGetAndExpireRequest_Persist)(nil),
+	}
+	file_redan_kv_v1_kv_proto_msgTypes[53].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[55].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[56].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[60].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[74].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[79].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[81].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[82].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[83].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[84].OneofWrappers = []any{
 		(*SortedSetRemoveRequest_Rank)(nil),
 		(*SortedSetRemoveRequest_Score)(nil),
 		(*SortedSetRemoveRequest_Text)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[76].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[79].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[80].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[87].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[90].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[91].OneofWrappers = []any{
 		(*SortedSetRangeRequest_Rank)(nil),
 		(*SortedSetRangeRequest_Score)(nil),
 		(*SortedSetRangeRequest_Text)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[82].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[93].OneofWrappers = []any{
 		(*SortedSetCountRequest_Score)(nil),
 		(*SortedSetCountRequest_Text)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[85].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[91].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[96].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[102].OneofWrappers = []any{
 		(*Compare_Exists)(nil),
 		(*Compare_Value)(nil),
 		(*Compare_LockToken)(nil),
 		(*Compare_Version)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[94].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[105].OneofWrappers = []any{
 		(*Value_Null)(nil),
 		(*Value_Status)(nil),
 		(*Value_Bulk)(nil),
@@ -11272,35 +12309,35 @@ func file_redan_kv_v1_kv_proto_init() {
 		(*Value_Error)(nil),
 		(*Value_Verbatim)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[102].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[113].OneofWrappers = []any{
 		(*RangeRequest_Prefix)(nil),
 		(*RangeRequest_Range)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[103].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[105].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[114].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[116].OneofWrappers = []any{
 		(*DeleteRangeRequest_Prefix)(nil),
 		(*DeleteRangeRequest_Range)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[107].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[118].OneofWrappers = []any{
 		(*CompareAndSwapRequest_Ttl)(nil),
 		(*CompareAndSwapRequest_ExpireAt)(nil),
 		(*CompareAndSwapRequest_KeepTtl)(nil),
 		(*CompareAndSwapRequest_LeaseId)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[108].OneofWrappers = []any{}
-	file_redan_kv_v1_kv_proto_msgTypes[126].OneofWrappers = []any{
+	file_redan_kv_v1_kv_proto_msgTypes[119].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[137].OneofWrappers = []any{
 		(*WatchRequest_Key)(nil),
 		(*WatchRequest_Prefix)(nil),
 		(*WatchRequest_Range)(nil),
 	}
-	file_redan_kv_v1_kv_proto_msgTypes[127].OneofWrappers = []any{}
+	file_redan_kv_v1_kv_proto_msgTypes[138].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_redan_kv_v1_kv_proto_rawDesc), len(file_redan_kv_v1_kv_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   129,
+			NumMessages:   140,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -68,6 +68,11 @@ const (
 	KVService_HashDelete_FullMethodName         = "/redan.kv.v1.KVService/HashDelete"
 	KVService_HashIncrement_FullMethodName      = "/redan.kv.v1.KVService/HashIncrement"
 	KVService_HashScan_FullMethodName           = "/redan.kv.v1.KVService/HashScan"
+	KVService_HashExpire_FullMethodName         = "/redan.kv.v1.KVService/HashExpire"
+	KVService_HashTtl_FullMethodName            = "/redan.kv.v1.KVService/HashTtl"
+	KVService_HashSetWithExpiry_FullMethodName  = "/redan.kv.v1.KVService/HashSetWithExpiry"
+	KVService_HashGetAndExpire_FullMethodName   = "/redan.kv.v1.KVService/HashGetAndExpire"
+	KVService_HashGetAndDelete_FullMethodName   = "/redan.kv.v1.KVService/HashGetAndDelete"
 	KVService_ListPush_FullMethodName           = "/redan.kv.v1.KVService/ListPush"
 	KVService_ListPop_FullMethodName            = "/redan.kv.v1.KVService/ListPop"
 	KVService_ListMove_FullMethodName           = "/redan.kv.v1.KVService/ListMove"
@@ -139,7 +144,7 @@ type KVServiceClient interface {
 	DeleteRange(ctx context.Context, in *DeleteRangeRequest, opts ...grpc.CallOption) (*DeleteRangeResponse, error)
 	// Atomically replaces or deletes the string at a key, if it has the expected value.
 	CompareAndSwap(ctx context.Context, in *CompareAndSwapRequest, opts ...grpc.CallOption) (*CompareAndSwapResponse, error)
-	// Atomically sets fields of a hash, and creates the hash if needed.
+	// Atomically sets fields of a hash, and creates the hash if needed. The fields lose their expiry times.
 	HashSet(ctx context.Context, in *HashSetRequest, opts ...grpc.CallOption) (*HashSetResponse, error)
 	// Atomically reads the given fields of a hash.
 	HashGet(ctx context.Context, in *HashGetRequest, opts ...grpc.CallOption) (*HashGetResponse, error)
@@ -151,6 +156,16 @@ type KVServiceClient interface {
 	HashIncrement(ctx context.Context, in *HashIncrementRequest, opts ...grpc.CallOption) (*HashIncrementResponse, error)
 	// Lists the fields of a hash, one page per call. A field that exists during the whole scan is returned at least once.
 	HashScan(ctx context.Context, in *HashScanRequest, opts ...grpc.CallOption) (*HashScanResponse, error)
+	// Sets or removes the expiry times of fields of a hash. When the last field expires, the key is deleted.
+	HashExpire(ctx context.Context, in *HashExpireRequest, opts ...grpc.CallOption) (*HashExpireResponse, error)
+	// Reads the times to live of fields of a hash.
+	HashTtl(ctx context.Context, in *HashTtlRequest, opts ...grpc.CallOption) (*HashTtlResponse, error)
+	// Atomically sets fields of a hash and their expiry time, optionally with a condition.
+	HashSetWithExpiry(ctx context.Context, in *HashSetWithExpiryRequest, opts ...grpc.CallOption) (*HashSetWithExpiryResponse, error)
+	// Atomically reads fields of a hash, and sets or removes their expiry times.
+	HashGetAndExpire(ctx context.Context, in *HashGetAndExpireRequest, opts ...grpc.CallOption) (*HashGetAndExpireResponse, error)
+	// Atomically reads and deletes fields of a hash.
+	HashGetAndDelete(ctx context.Context, in *HashGetAndDeleteRequest, opts ...grpc.CallOption) (*HashGetAndDeleteResponse, error)
 	// Atomically pushes values onto one end of a list, and creates the list if needed.
 	ListPush(ctx context.Context, in *ListPushRequest, opts ...grpc.CallOption) (*ListPushResponse, error)
 	// Pops values from one end of a list, optionally waiting for one. With their default ends, ListPush and ListPop form
@@ -457,6 +472,56 @@ func (c *kVServiceClient) HashScan(ctx context.Context, in *HashScanRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HashScanResponse)
 	err := c.cc.Invoke(ctx, KVService_HashScan_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) HashExpire(ctx context.Context, in *HashExpireRequest, opts ...grpc.CallOption) (*HashExpireResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashExpireResponse)
+	err := c.cc.Invoke(ctx, KVService_HashExpire_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) HashTtl(ctx context.Context, in *HashTtlRequest, opts ...grpc.CallOption) (*HashTtlResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashTtlResponse)
+	err := c.cc.Invoke(ctx, KVService_HashTtl_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) HashSetWithExpiry(ctx context.Context, in *HashSetWithExpiryRequest, opts ...grpc.CallOption) (*HashSetWithExpiryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashSetWithExpiryResponse)
+	err := c.cc.Invoke(ctx, KVService_HashSetWithExpiry_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) HashGetAndExpire(ctx context.Context, in *HashGetAndExpireRequest, opts ...grpc.CallOption) (*HashGetAndExpireResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashGetAndExpireResponse)
+	err := c.cc.Invoke(ctx, KVService_HashGetAndExpire_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) HashGetAndDelete(ctx context.Context, in *HashGetAndDeleteRequest, opts ...grpc.CallOption) (*HashGetAndDeleteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashGetAndDeleteResponse)
+	err := c.cc.Invoke(ctx, KVService_HashGetAndDelete_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -841,7 +906,7 @@ type KVServiceServer interface {
 	DeleteRange(context.Context, *DeleteRangeRequest) (*DeleteRangeResponse, error)
 	// Atomically replaces or deletes the string at a key, if it has the expected value.
 	CompareAndSwap(context.Context, *CompareAndSwapRequest) (*CompareAndSwapResponse, error)
-	// Atomically sets fields of a hash, and creates the hash if needed.
+	// Atomically sets fields of a hash, and creates the hash if needed. The fields lose their expiry times.
 	HashSet(context.Context, *HashSetRequest) (*HashSetResponse, error)
 	// Atomically reads the given fields of a hash.
 	HashGet(context.Context, *HashGetRequest) (*HashGetResponse, error)
@@ -853,6 +918,16 @@ type KVServiceServer interface {
 	HashIncrement(context.Context, *HashIncrementRequest) (*HashIncrementResponse, error)
 	// Lists the fields of a hash, one page per call. A field that exists during the whole scan is returned at least once.
 	HashScan(context.Context, *HashScanRequest) (*HashScanResponse, error)
+	// Sets or removes the expiry times of fields of a hash. When the last field expires, the key is deleted.
+	HashExpire(context.Context, *HashExpireRequest) (*HashExpireResponse, error)
+	// Reads the times to live of fields of a hash.
+	HashTtl(context.Context, *HashTtlRequest) (*HashTtlResponse, error)
+	// Atomically sets fields of a hash and their expiry time, optionally with a condition.
+	HashSetWithExpiry(context.Context, *HashSetWithExpiryRequest) (*HashSetWithExpiryResponse, error)
+	// Atomically reads fields of a hash, and sets or removes their expiry times.
+	HashGetAndExpire(context.Context, *HashGetAndExpireRequest) (*HashGetAndExpireResponse, error)
+	// Atomically reads and deletes fields of a hash.
+	HashGetAndDelete(context.Context, *HashGetAndDeleteRequest) (*HashGetAndDeleteResponse, error)
 	// Atomically pushes values onto one end of a list, and creates the list if needed.
 	ListPush(context.Context, *ListPushRequest) (*ListPushResponse, error)
 	// Pops values from one end of a list, optionally waiting for one. With their default ends, ListPush and ListPop form
@@ -1015,6 +1090,21 @@ func (UnimplementedKVServiceServer) HashIncrement(context.Context, *HashIncremen
 }
 func (UnimplementedKVServiceServer) HashScan(context.Context, *HashScanRequest) (*HashScanResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method HashScan not implemented")
+}
+func (UnimplementedKVServiceServer) HashExpire(context.Context, *HashExpireRequest) (*HashExpireResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method HashExpire not implemented")
+}
+func (UnimplementedKVServiceServer) HashTtl(context.Context, *HashTtlRequest) (*HashTtlResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method HashTtl not implemented")
+}
+func (UnimplementedKVServiceServer) HashSetWithExpiry(context.Context, *HashSetWithExpiryRequest) (*HashSetWithExpiryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method HashSetWithExpiry not implemented")
+}
+func (UnimplementedKVServiceServer) HashGetAndExpire(context.Context, *HashGetAndExpireRequest) (*HashGetAndExpireResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method HashGetAndExpire not implemented")
+}
+func (UnimplementedKVServiceServer) HashGetAndDelete(context.Context, *HashGetAndDeleteRequest) (*HashGetAndDeleteResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method HashGetAndDelete not implemented")
 }
 func (UnimplementedKVServiceServer) ListPush(context.Context, *ListPushRequest) (*ListPushResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListPush not implemented")
@@ -1485,6 +1575,96 @@ func _KVService_HashScan_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KVServiceServer).HashScan(ctx, req.(*HashScanRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_HashExpire_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashExpireRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).HashExpire(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_HashExpire_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).HashExpire(ctx, req.(*HashExpireRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_HashTtl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashTtlRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).HashTtl(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_HashTtl_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).HashTtl(ctx, req.(*HashTtlRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_HashSetWithExpiry_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashSetWithExpiryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).HashSetWithExpiry(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_HashSetWithExpiry_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).HashSetWithExpiry(ctx, req.(*HashSetWithExpiryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_HashGetAndExpire_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashGetAndExpireRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).HashGetAndExpire(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_HashGetAndExpire_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).HashGetAndExpire(ctx, req.(*HashGetAndExpireRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_HashGetAndDelete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashGetAndDeleteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).HashGetAndDelete(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_HashGetAndDelete_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).HashGetAndDelete(ctx, req.(*HashGetAndDeleteRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2147,6 +2327,26 @@ var KVService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "HashScan",
 			Handler:    _KVService_HashScan_Handler,
+		},
+		{
+			MethodName: "HashExpire",
+			Handler:    _KVService_HashExpire_Handler,
+		},
+		{
+			MethodName: "HashTtl",
+			Handler:    _KVService_HashTtl_Handler,
+		},
+		{
+			MethodName: "HashSetWithExpiry",
+			Handler:    _KVService_HashSetWithExpiry_Handler,
+		},
+		{
+			MethodName: "HashGetAndExpire",
+			Handler:    _KVService_HashGetAndExpire_Handler,
+		},
+		{
+			MethodName: "HashGetAndDelete",
+			Handler:    _KVService_HashGetAndDelete_Handler,
 		},
 		{
 			MethodName: "ListPush",

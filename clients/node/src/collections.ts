@@ -3,11 +3,16 @@
 import type { CallOptions, ClientUnaryCall, Metadata, requestCallback } from '@grpc/grpc-js';
 
 import type { HashDeleteResponse__Output } from './generated/redan/kv/v1/HashDeleteResponse.js';
+import type { HashExpireResponse__Output } from './generated/redan/kv/v1/HashExpireResponse.js';
 import type { HashGetAllResponse__Output } from './generated/redan/kv/v1/HashGetAllResponse.js';
+import type { HashGetAndDeleteResponse__Output } from './generated/redan/kv/v1/HashGetAndDeleteResponse.js';
+import type { HashGetAndExpireResponse__Output } from './generated/redan/kv/v1/HashGetAndExpireResponse.js';
 import type { HashGetResponse__Output } from './generated/redan/kv/v1/HashGetResponse.js';
 import type { HashIncrementResponse__Output } from './generated/redan/kv/v1/HashIncrementResponse.js';
 import type { HashScanResponse__Output } from './generated/redan/kv/v1/HashScanResponse.js';
 import type { HashSetResponse__Output } from './generated/redan/kv/v1/HashSetResponse.js';
+import type { HashSetWithExpiryResponse__Output } from './generated/redan/kv/v1/HashSetWithExpiryResponse.js';
+import type { HashTtlResponse__Output } from './generated/redan/kv/v1/HashTtlResponse.js';
 import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
 import type { ListLengthResponse__Output } from './generated/redan/kv/v1/ListLengthResponse.js';
 import type { ListMoveResponse__Output } from './generated/redan/kv/v1/ListMoveResponse.js';
@@ -32,7 +37,7 @@ import type { SortedSetRangeResponse__Output } from './generated/redan/kv/v1/Sor
 import type { SortedSetRankResponse__Output } from './generated/redan/kv/v1/SortedSetRankResponse.js';
 import type { SortedSetRemoveResponse__Output } from './generated/redan/kv/v1/SortedSetRemoveResponse.js';
 import type { SortedSetScoreResponse__Output } from './generated/redan/kv/v1/SortedSetScoreResponse.js';
-import { type Argument, duration, encoded, type Text } from './values.js';
+import { type Argument, duration, encoded, milliseconds, type Text, timestamp } from './values.js';
 
 export type Unary<Response> = (
   kv: KVServiceClient,
@@ -67,6 +72,17 @@ const CONDITIONS = {
   ifGreater: 'SCORE_CONDITION_IF_GREATER',
   ifLess: 'SCORE_CONDITION_IF_LESS',
 } as const;
+
+const SET_CONDITIONS = {
+  always: 'SET_CONDITION_UNSPECIFIED',
+  ifAbsent: 'SET_CONDITION_IF_ABSENT',
+  ifPresent: 'SET_CONDITION_IF_PRESENT',
+} as const;
+
+/** Return the fields of a request for a deadline after so many ms, or at a time. */
+function deadline(when: number | Date) {
+  return when instanceof Date ? { expireAt: timestamp(when) } : { ttl: duration(when) };
+}
 
 export abstract class Collections {
   /** Make a call that changes nothing. */
@@ -117,6 +133,62 @@ export abstract class Collections {
     const request = { ...this.of(key), field: encoded(field), delta: String(delta), requestId: this.newId() };
     const call: Unary<HashIncrementResponse__Output> = (kv, ...rest) => kv.hashIncrement(request, ...rest);
     return BigInt((await this.write(call)).value);
+  }
+
+  /** Let fields expire after so many ms, or at a time; return for each whether it exists, and so will expire. */
+  async hashExpire(key: Text, when: number | Date, ...fields: Text[]): Promise<boolean[]> {
+    return this.#hashExpire(key, fields, deadline(when));
+  }
+
+  /** Remove the deadlines of fields; return for each whether it had one. */
+  async hashPersist(key: Text, ...fields: Text[]): Promise<boolean[]> {
+    return this.#hashExpire(key, fields, { persist: true });
+  }
+
+  async #hashExpire(key: Text, fields: Text[], expiry: object): Promise<boolean[]> {
+    const request = { ...expiry, ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
+    return (await this.write<HashExpireResponse__Output>((kv, ...rest) => kv.hashExpire(request, ...rest))).applied;
+  }
+
+  /** Return how many ms each field still lives: NEVER (Infinity) without a deadline, null without the field. */
+  async hashTtl(key: Text, ...fields: Text[]): Promise<(number | null)[]> {
+    const request = { ...this.of(key), fields: fields.map(encoded) };
+    const response = await this.read<HashTtlResponse__Output>((kv, ...rest) => kv.hashTtl(request, ...rest));
+    return response.ttls.map(({ exists, ttl }) => (ttl ? milliseconds(ttl) : exists ? Infinity : null));
+  }
+
+  /** Set fields in one step, to expire after so many ms, at a time, or when they would have ('keep'); return whether
+   * they were set. A condition is about all the fields. */
+  async hashSetWithExpiry(
+    key: Text,
+    fields: Pairs<Argument>,
+    when: number | Date | 'keep',
+    options: { condition?: keyof typeof SET_CONDITIONS } = {},
+  ): Promise<boolean> {
+    const request = {
+      ...this.of(key),
+      ...(when === 'keep' ? { keepTtl: true } : deadline(when)),
+      entries: pairsOf(fields).map(([field, value]) => ({ field: encoded(field), value: encoded(value) })),
+      condition: SET_CONDITIONS[options.condition ?? 'always'],
+      requestId: this.newId(),
+    };
+    const call: Unary<HashSetWithExpiryResponse__Output> = (kv, ...rest) => kv.hashSetWithExpiry(request, ...rest);
+    return (await this.write(call)).applied;
+  }
+
+  /** Return the values of fields, and in the same step let them expire after so many ms, at a time, or NEVER. */
+  async hashGetAndExpire(key: Text, when: number | Date, ...fields: Text[]): Promise<(Buffer | null)[]> {
+    const expiry = when === Infinity ? { persist: true } : deadline(when);
+    const request = { ...expiry, ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
+    const call: Unary<HashGetAndExpireResponse__Output> = (kv, ...rest) => kv.hashGetAndExpire(request, ...rest);
+    return (await this.write(call)).lookups.map((lookup) => lookup.value ?? null);
+  }
+
+  /** Remove fields and return their values. */
+  async hashGetAndDelete(key: Text, ...fields: Text[]): Promise<(Buffer | null)[]> {
+    const request = { ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
+    const call: Unary<HashGetAndDeleteResponse__Output> = (kv, ...rest) => kv.hashGetAndDelete(request, ...rest);
+    return (await this.write(call)).lookups.map((lookup) => lookup.value ?? null);
   }
 
   /** Yield fields with their values, as scan does with keys. */

@@ -72,6 +72,20 @@ test('many keys, scans, commands and pipelines on real nodes', { skip }, () =>
 
 const texts = (buffers: readonly Buffer[]) => buffers.map(String).sort();
 
+test('expiring fields on real nodes', { skip }, () =>
+  using(async (client) => {
+    assert.equal(await client.hashSetWithExpiry('e', { a: 1, b: 2, c: 3 }, 1_000_000), true);
+    assert.equal(await client.hashSetWithExpiry('e', { a: 9 }, 'keep', { condition: 'ifAbsent' }), false);
+    assert.deepEqual(await client.hashPersist('e', 'b', 'none'), [true, false]);
+    assert.deepEqual(await client.hashExpire('e', 5_000_000, 'a'), [true]);
+    assert.deepEqual(await client.hashGetAndExpire('e', Infinity, 'c', 'none'), [Buffer.from('3'), null]);
+    const [longer, ...others] = await client.hashTtl('e', 'a', 'b', 'c', 'none');
+    assert.ok(longer && longer > 1_000_000 && longer <= 5_000_000);
+    assert.deepEqual(others, [Infinity, Infinity, null]);
+    assert.deepEqual(await client.hashExpire('e', new Date(1000), 'a'), [true]);
+    assert.deepEqual(await client.hashGetAndDelete('e', 'a', 'b'), [null, Buffer.from('2')]);
+  }));
+
 test('hashes and lists on real nodes', { skip }, () =>
   using(async (client) => {
     assert.equal(await client.hashSet('h', { a: 1, b: 'x' }), 2);

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping
+from datetime import datetime
 from typing import Any, TypeVar
 
-from redan_client.calls import Argument, Call, ReadMode, Text
+from redan_client.calls import Argument, Call, ReadMode, Text, expiry
 from redan_client.collection_requests import ListEnd, Range, ScoreCondition, Scored, SetOperation
-from redan_client.requests import Requests
+from redan_client.requests import ExpireCondition, Requests, SetCondition
 from redan_client.stubs.kv_pb2 import ScoreRange, TextRange
 
 T = TypeVar("T")
@@ -49,6 +50,55 @@ class Collections:
     def hash_increment(self, key: Text, field: Text, delta: int = 1) -> int:
         """Add to the integer in a field, 0 without one; return the sum."""
         return self._run(self._requests.hash_increment(key, field, delta))
+
+    def hash_expire(
+        self,
+        key: Text,
+        *fields: Text,
+        ttl: float | None = None,
+        at: datetime | None = None,
+        condition: ExpireCondition = "always",
+    ) -> list[bool]:
+        """Let fields expire after ttl seconds or at a time; return for each whether it will."""
+        if (ttl is None) == (at is None):
+            raise ValueError("either ttl or at is needed")
+        return self._run(self._requests.hash_expire(key, fields, expiry(ttl, at, False, None), condition))
+
+    def hash_persist(self, key: Text, *fields: Text) -> list[bool]:
+        """Remove the deadlines of fields; return for each whether it had one."""
+        return self._run(self._requests.hash_expire(key, fields, {"persist": True}, "always"))
+
+    def hash_ttl(self, key: Text, *fields: Text, read_mode: ReadMode | None = None) -> list[float | None]:
+        """Return how many seconds each field still lives: NEVER without a deadline, None without the field."""
+        return self._run(self._requests.hash_ttl(key, fields).reading(read_mode))
+
+    def hash_set_with_expiry(
+        self,
+        key: Text,
+        fields: Mapping[Any, Argument],
+        *,
+        ttl: float | None = None,
+        expire_at: datetime | None = None,
+        keep_ttl: bool = False,
+        condition: SetCondition = "always",
+    ) -> bool:
+        """Set fields and their deadline in one step; return whether they were set. A condition is about all fields."""
+        if not (expires := expiry(ttl, expire_at, keep_ttl, None)):
+            raise ValueError("one of ttl, expire_at and keep_ttl is needed")
+        return self._run(self._requests.hash_set_with_expiry(key, fields, expires, condition))
+
+    def hash_get_and_expire(
+        self, key: Text, *fields: Text, ttl: float | None = None, at: datetime | None = None, persist: bool = False
+    ) -> list[bytes | None]:
+        """Return the values of fields, and in the same step give them a new deadline or, with persist, none."""
+        if (ttl is not None) + (at is not None) + persist != 1:
+            raise ValueError("one of ttl, at and persist is needed")
+        expires = {"persist": True} if persist else expiry(ttl, at, False, None)
+        return self._run(self._requests.hash_get_and_expire(key, fields, expires))
+
+    def hash_get_and_delete(self, key: Text, *fields: Text) -> list[bytes | None]:
+        """Remove fields and return their values."""
+        return self._run(self._requests.hash_get_and_delete(key, fields))
 
     def hash_scan(
         self, key: Text, match: Text = "", *, page_size: int = 0, read_mode: ReadMode | None = None

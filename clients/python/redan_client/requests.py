@@ -163,6 +163,42 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         request = kv_pb2.TtlRequest(database=self.database, key=encoded(key))
         return Call("Ttl", request, _seconds_left, runs_once=True, only_reads=True)
 
+    def hash_expire(
+        self, key: Text, fields: tuple[Text, ...], expires: Mapping[str, Any], condition: ExpireCondition
+    ) -> Call[list[bool]]:
+        """Set or remove the deadlines of fields."""
+        request = kv_pb2.HashExpireRequest(
+            key=encoded(key), fields=map(encoded, fields), condition=_EXPIRE_CONDITIONS[condition], **expires
+        )
+        return self._write("HashExpire", request, lambda response: list(response.applied))
+
+    def hash_ttl(self, key: Text, fields: tuple[Text, ...]) -> Call[list[float | None]]:
+        """Read how long fields live."""
+        request = kv_pb2.HashTtlRequest(key=encoded(key), fields=map(encoded, fields))
+        return self._read("HashTtl", request, lambda response: list(map(_seconds_left, response.ttls)))
+
+    def hash_set_with_expiry(
+        self, key: Text, fields: Mapping[Any, Argument], expires: Mapping[str, Any], condition: SetCondition
+    ) -> Call[bool]:
+        """Set fields of a hash and their deadline."""
+        entries = [kv_pb2.FieldValue(field=encoded(field), value=encoded(value)) for field, value in fields.items()]
+        request = kv_pb2.HashSetWithExpiryRequest(
+            key=encoded(key), entries=entries, condition=_SET_CONDITIONS[condition], **expires
+        )
+        return self._write("HashSetWithExpiry", request, lambda response: bool(response.applied))
+
+    def hash_get_and_expire(
+        self, key: Text, fields: tuple[Text, ...], expires: Mapping[str, Any]
+    ) -> Call[list[bytes | None]]:
+        """Read fields, and set or remove their deadlines."""
+        request = kv_pb2.HashGetAndExpireRequest(key=encoded(key), fields=map(encoded, fields), **expires)
+        return self._write("HashGetAndExpire", request, _lookups)
+
+    def hash_get_and_delete(self, key: Text, fields: tuple[Text, ...]) -> Call[list[bytes | None]]:
+        """Read and remove fields."""
+        request = kv_pb2.HashGetAndDeleteRequest(key=encoded(key), fields=map(encoded, fields))
+        return self._write("HashGetAndDelete", request, _lookups)
+
     def increment(self, key: Text, delta: int) -> Call[int]:
         """Add to an integer."""
         request = kv_pb2.IncrementRequest(
@@ -256,13 +292,15 @@ def _previous_or_none(response: kv_pb2.SetResponse) -> bytes | None:
     return response.previous if response.HasField("previous") else None
 
 
-def _seconds_left(response: kv_pb2.TtlResponse) -> float | None:
+def _seconds_left(response: kv_pb2.TtlResponse | kv_pb2.FieldTtl) -> float | None:
     if not response.exists:
         return None
     return response.ttl.seconds + response.ttl.nanos / 1e9 if response.HasField("ttl") else NEVER
 
 
-def _lookups(response: kv_pb2.MultiGetResponse) -> list[bytes | None]:
+def _lookups(
+    response: kv_pb2.MultiGetResponse | kv_pb2.HashGetAndExpireResponse | kv_pb2.HashGetAndDeleteResponse,
+) -> list[bytes | None]:
     return [lookup.value if lookup.HasField("value") else None for lookup in response.lookups]
 
 

@@ -129,6 +129,21 @@ async def test_the_client_for_asyncio_has_the_same_methods() -> None:
         assert {name for name in dir(Client) if name[0] != "_"} == {name for name in dir(client) if name[0] != "_"}
 
 
+def test_fields_of_a_hash_have_deadlines(client: Client) -> None:
+    assert client.hash_set_with_expiry("e", {"a": 1, "b": 2, "c": 3}, ttl=1000)
+    assert not client.hash_set_with_expiry("e", {"a": 9, "d": 9}, keep_ttl=True, condition="if_absent")
+    assert client.hash_persist("e", "b", "none") == [True, False]
+    assert client.hash_expire("e", "a", "b", ttl=5000, condition="if_some") == [True, False]
+    longer, *others = client.hash_ttl("e", "a", "b", "none")
+    assert longer is not None
+    assert (1000 < longer <= 5000, others) == (True, [NEVER, None])
+    assert client.hash_get_and_expire("e", "a", "none", persist=True) == [b"1", None]
+    assert client.hash_ttl("e", "a") == [NEVER]
+    assert client.hash_get_and_expire("e", "a", at=datetime(2000, 1, 1, tzinfo=UTC)) == [b"1"]
+    assert client.hash_get_and_delete("e", "a", "b") == [None, b"2"]
+    assert client.hash_get_all("e") == {b"c": b"3"}
+
+
 def test_hashes_are_changed_and_read_by_calls_of_their_own(client: Client) -> None:
     assert client.hash_set("h", {"a": 1, b"\xff": "x"}) == 2
     assert client.hash_set("h", {"a": 2}, if_absent=True) == 0

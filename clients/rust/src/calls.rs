@@ -133,6 +133,11 @@ methods! {
     Identified hash_delete(HashDeleteRequest) -> HashDeleteResponse;
     Identified hash_increment(HashIncrementRequest) -> HashIncrementResponse;
     Reads hash_scan(HashScanRequest) -> HashScanResponse;
+    Identified hash_expire(HashExpireRequest) -> HashExpireResponse;
+    Reads hash_ttl(HashTtlRequest) -> HashTtlResponse;
+    Identified hash_set_with_expiry(HashSetWithExpiryRequest) -> HashSetWithExpiryResponse;
+    Identified hash_get_and_expire(HashGetAndExpireRequest) -> HashGetAndExpireResponse;
+    Identified hash_get_and_delete(HashGetAndDeleteRequest) -> HashGetAndDeleteResponse;
     Identified list_push(ListPushRequest) -> ListPushResponse;
     Identified list_pop(ListPopRequest) -> ListPopResponse;
     Identified list_move(ListMoveRequest) -> ListMoveResponse;

@@ -25,6 +25,7 @@ mod client;
 mod collections;
 mod commands;
 mod error;
+mod hash_expiry;
 mod leases;
 mod pages;
 mod pipeline;

@@ -113,6 +113,16 @@ async fn commands_and_pipelines() {
 #[ignore = "needs real nodes"]
 async fn hashes() {
     let client = client(6).await;
+    let hour = Duration::from_secs(3600);
+    assert_eq!(client.hash_set_with_expiry("e", [("a", "1"), ("b", "2"), ("c", "3")]).ttl(hour).await, Ok(true));
+    assert_eq!(client.hash_set_with_expiry("e", [("a", "9")]).keep_ttl().if_absent().await, Ok(false));
+    assert_eq!(client.hash_persist("e", ["b", "none"]).await, Ok(vec![true, false]));
+    assert_eq!(client.hash_expire("e", ["a"], 5 * hour).await, Ok(vec![true]));
+    assert_eq!(client.hash_get_and_expire("e", ["c", "none"], None).await, Ok(vec![some("3"), None]));
+    let ttls = client.hash_ttl("e", ["a", "b", "c", "none"]).await.unwrap();
+    assert!(matches!(ttls[..], [Ttl::Left(left), Ttl::Forever, Ttl::Forever, Ttl::NoKey] if left > hour));
+    assert_eq!(client.hash_expire_at("e", ["a"], SystemTime::UNIX_EPOCH + hour).await, Ok(vec![true]));
+    assert_eq!(client.hash_get_and_delete("e", ["a", "b"]).await, Ok(vec![None, some("2")]));
     assert_eq!(client.hash_set("h", [("a", "1"), ("b", "x")]).await, Ok(2));
     assert_eq!(client.hash_set("h", [("a", "2")]).if_absent().await, Ok(0));
     assert_eq!(client.hash_increment("h", "a", 4).await, Ok(5));

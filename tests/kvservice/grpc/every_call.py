@@ -49,6 +49,13 @@ RIGHT: Final[dict[str, Message]] = {
     "HashDelete": kv_pb2.HashDeleteRequest(key=b"hash", fields=[b"f"]),
     "HashIncrement": kv_pb2.HashIncrementRequest(key=b"hash", field=b"number"),
     "HashScan": kv_pb2.HashScanRequest(key=b"hash"),
+    "HashExpire": kv_pb2.HashExpireRequest(key=b"hash", fields=[b"none"], ttl=TTL),
+    "HashTtl": kv_pb2.HashTtlRequest(key=b"hash", fields=[b"f"]),
+    "HashSetWithExpiry": kv_pb2.HashSetWithExpiryRequest(
+        key=b"hash", entries=[kv_pb2.FieldValue(field=b"f", value=b"v")], keep_ttl=True
+    ),
+    "HashGetAndExpire": kv_pb2.HashGetAndExpireRequest(key=b"hash", fields=[b"none"], ttl=TTL),
+    "HashGetAndDelete": kv_pb2.HashGetAndDeleteRequest(key=b"hash", fields=[b"f"]),
     "ListPush": kv_pb2.ListPushRequest(key=b"list", values=[b"v"]),
     "ListPop": kv_pb2.ListPopRequest(keys=[b"list"]),
     "ListMove": kv_pb2.ListMoveRequest(source=b"list", destination=b"other list"),

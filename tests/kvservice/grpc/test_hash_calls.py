@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from math import inf
 
+import pytest
 import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.timestamp_pb2 import Timestamp
 
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.grpc.local_node import Client, failure_of, serving
+
+HOUR = Duration(seconds=3600)
+ABOUT_AN_HOUR = pytest.approx(3300, abs=300)
 
 
 @pytest_asyncio.fixture
@@ -97,3 +104,61 @@ async def test_what_is_wrong_is_named(client: Client) -> None:
     assert "key" in (await failure_of(client.kv.HashIncrement(kv_pb2.HashIncrementRequest()))).fields
     await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"1"))
     assert (await failure_of(all_fields(client, b"text"))).reason == "WRONG_TYPE"
+
+
+async def ttls_of(client: Client, *fields: bytes) -> list[float | None]:
+    found = (await client.kv.HashTtl(kv_pb2.HashTtlRequest(key=b"h", fields=fields))).ttls
+    return [field.ttl.seconds if field.HasField("ttl") else inf if field.exists else None for field in found]
+
+
+async def expire(client: Client, *fields: bytes, **more: object) -> list[bool]:
+    return list((await client.kv.HashExpire(kv_pb2.HashExpireRequest(key=b"h", fields=fields, **more))).applied)
+
+
+async def set_with_expiry(client: Client, fields: dict[bytes, bytes], **more: object) -> bool:
+    entries = [kv_pb2.FieldValue(field=field, value=value) for field, value in fields.items()]
+    request = kv_pb2.HashSetWithExpiryRequest(key=b"h", entries=entries, **more)
+    return (await client.kv.HashSetWithExpiry(request)).applied
+
+
+async def test_expiry_times_of_fields_are_set_read_and_removed(client: Client) -> None:
+    assert (await expire(client, b"a", ttl=HOUR), await ttls_of(client, b"a")) == ([False], [None])
+    await set_fields(client, b"h", {b"a": b"1", b"b": b"2", b"FIELDS": b"3"})
+    assert await expire(client, b"a", b"none", ttl=HOUR) == [True, False]
+    assert await ttls_of(client, b"a", b"b", b"none") == [ABOUT_AN_HOUR, inf, None]
+    assert await expire(client, b"a", b"b", ttl=HOUR, condition=kv_pb2.EXPIRE_CONDITION_IF_NONE) == [False, True]
+    assert await expire(client, b"b", b"FIELDS", b"none", persist=True) == [True, False, False]
+    assert await expire(client, b"FIELDS", expire_at=Timestamp(seconds=1)) == [True]
+    assert await ttls_of(client, b"a", b"b", b"FIELDS") == [ABOUT_AN_HOUR, inf, None]
+    await set_fields(client, b"h", {b"a": b"1"})
+    assert await ttls_of(client, b"a") == [inf]
+
+
+async def test_fields_are_set_with_an_expiry_time_all_or_none(client: Client) -> None:
+    absent, present = kv_pb2.SET_CONDITION_IF_ABSENT, kv_pb2.SET_CONDITION_IF_PRESENT
+    assert await set_with_expiry(client, {b"a": b"1"}, ttl=HOUR, condition=absent)
+    assert not await set_with_expiry(client, {b"a": b"2", b"b": b"2"}, ttl=HOUR, condition=absent)
+    assert not await set_with_expiry(client, {b"a": b"2", b"b": b"2"}, ttl=HOUR, condition=present)
+    assert await all_fields(client, b"h") == {b"a": b"1"}
+    assert await set_with_expiry(client, {b"a": b"3", b"b": b"3"}, keep_ttl=True)
+    assert await ttls_of(client, b"a", b"b") == [ABOUT_AN_HOUR, inf]
+    assert await set_with_expiry(client, {b"a": b"4"}, expire_at=Timestamp(seconds=1))
+    assert await all_fields(client, b"h") == {b"b": b"3"}
+
+
+async def test_fields_are_read_and_changed_in_one_step_that_a_retry_does_not_repeat(client: Client) -> None:
+    await set_fields(client, b"h", {b"a": b"1", b"b": b""})
+    renewed = await client.kv.HashGetAndExpire(kv_pb2.HashGetAndExpireRequest(key=b"h", fields=[b"a", b"x"], ttl=HOUR))
+    assert list(renewed.lookups) == [kv_pb2.Lookup(value=b"1"), kv_pb2.Lookup()]
+    assert await ttls_of(client, b"a") == [ABOUT_AN_HOUR]
+    request = kv_pb2.HashGetAndDeleteRequest(key=b"h", fields=[b"b", b"x"], request_id="one")
+    for _ in range(2):
+        assert list((await client.kv.HashGetAndDelete(request)).lookups) == [kv_pb2.Lookup(value=b""), kv_pb2.Lookup()]
+    assert await all_fields(client, b"h") == {b"a": b"1"}
+
+
+async def test_an_expiry_time_beyond_the_range_of_fields_is_refused(client: Client) -> None:
+    await set_fields(client, b"h", {b"a": b"1"})
+    request = kv_pb2.HashExpireRequest(key=b"h", fields=[b"a"], expire_at=Timestamp(seconds=1 << 40))
+    assert (await failure_of(client.kv.HashExpire(request))).code.name == "INVALID_ARGUMENT"
+    assert await ttls_of(client, b"a") == [inf]

@@ -135,6 +135,31 @@ class KVServiceStub:
                 request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashScanRequest.SerializeToString,
                 response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashScanResponse.FromString,
                 _registered_method=True)
+        self.HashExpire = channel.unary_unary(
+                '/redan.kv.v1.KVService/HashExpire',
+                request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireRequest.SerializeToString,
+                response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireResponse.FromString,
+                _registered_method=True)
+        self.HashTtl = channel.unary_unary(
+                '/redan.kv.v1.KVService/HashTtl',
+                request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlRequest.SerializeToString,
+                response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlResponse.FromString,
+                _registered_method=True)
+        self.HashSetWithExpiry = channel.unary_unary(
+                '/redan.kv.v1.KVService/HashSetWithExpiry',
+                request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryRequest.SerializeToString,
+                response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryResponse.FromString,
+                _registered_method=True)
+        self.HashGetAndExpire = channel.unary_unary(
+                '/redan.kv.v1.KVService/HashGetAndExpire',
+                request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireRequest.SerializeToString,
+                response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireResponse.FromString,
+                _registered_method=True)
+        self.HashGetAndDelete = channel.unary_unary(
+                '/redan.kv.v1.KVService/HashGetAndDelete',
+                request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteRequest.SerializeToString,
+                response_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteResponse.FromString,
+                _registered_method=True)
         self.ListPush = channel.unary_unary(
                 '/redan.kv.v1.KVService/ListPush',
                 request_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.ListPushRequest.SerializeToString,
@@ -407,7 +432,7 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def HashSet(self, request, context):
-        """Atomically sets fields of a hash, and creates the hash if needed.
+        """Atomically sets fields of a hash, and creates the hash if needed. The fields lose their expiry times.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -443,6 +468,41 @@ class KVServiceServicer:
 
     def HashScan(self, request, context):
         """Lists the fields of a hash, one page per call. A field that exists during the whole scan is returned at least once.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HashExpire(self, request, context):
+        """Sets or removes the expiry times of fields of a hash. When the last field expires, the key is deleted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HashTtl(self, request, context):
+        """Reads the times to live of fields of a hash.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HashSetWithExpiry(self, request, context):
+        """Atomically sets fields of a hash and their expiry time, optionally with a condition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HashGetAndExpire(self, request, context):
+        """Atomically reads fields of a hash, and sets or removes their expiry times.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HashGetAndDelete(self, request, context):
+        """Atomically reads and deletes fields of a hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -808,6 +868,31 @@ def add_KVServiceServicer_to_server(servicer, server):
                     servicer.HashScan,
                     request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashScanRequest.FromString,
                     response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashScanResponse.SerializeToString,
+            ),
+            'HashExpire': grpc.unary_unary_rpc_method_handler(
+                    servicer.HashExpire,
+                    request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireRequest.FromString,
+                    response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireResponse.SerializeToString,
+            ),
+            'HashTtl': grpc.unary_unary_rpc_method_handler(
+                    servicer.HashTtl,
+                    request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlRequest.FromString,
+                    response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlResponse.SerializeToString,
+            ),
+            'HashSetWithExpiry': grpc.unary_unary_rpc_method_handler(
+                    servicer.HashSetWithExpiry,
+                    request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryRequest.FromString,
+                    response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryResponse.SerializeToString,
+            ),
+            'HashGetAndExpire': grpc.unary_unary_rpc_method_handler(
+                    servicer.HashGetAndExpire,
+                    request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireRequest.FromString,
+                    response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireResponse.SerializeToString,
+            ),
+            'HashGetAndDelete': grpc.unary_unary_rpc_method_handler(
+                    servicer.HashGetAndDelete,
+                    request_deserializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteRequest.FromString,
+                    response_serializer=redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteResponse.SerializeToString,
             ),
             'ListPush': grpc.unary_unary_rpc_method_handler(
                     servicer.ListPush,
@@ -1516,6 +1601,141 @@ class KVService:
             '/redan.kv.v1.KVService/HashScan',
             redan_dot_kv_dot_v1_dot_kv__pb2.HashScanRequest.SerializeToString,
             redan_dot_kv_dot_v1_dot_kv__pb2.HashScanResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HashExpire(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.kv.v1.KVService/HashExpire',
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireRequest.SerializeToString,
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashExpireResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HashTtl(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.kv.v1.KVService/HashTtl',
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlRequest.SerializeToString,
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashTtlResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HashSetWithExpiry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.kv.v1.KVService/HashSetWithExpiry',
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryRequest.SerializeToString,
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashSetWithExpiryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HashGetAndExpire(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.kv.v1.KVService/HashGetAndExpire',
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireRequest.SerializeToString,
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndExpireResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HashGetAndDelete(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.kv.v1.KVService/HashGetAndDelete',
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteRequest.SerializeToString,
+            redan_dot_kv_dot_v1_dot_kv__pb2.HashGetAndDeleteResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -23,6 +23,11 @@ class KVServiceStub:
     HashDelete: Any
     HashIncrement: Any
     HashScan: Any
+    HashExpire: Any
+    HashTtl: Any
+    HashSetWithExpiry: Any
+    HashGetAndExpire: Any
+    HashGetAndDelete: Any
     ListPush: Any
     ListPop: Any
     ListMove: Any

@@ -581,6 +581,210 @@ pub struct HashScanResponse {
     #[prost(string, tag = "3")]
     pub next_page_token: ::prost::alloc::string::String,
 }
+/// Asks to change the expiry times of fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashExpireRequest {
+    /// Database to write to.
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    /// The key of the hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The fields, at least one.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The condition on each field's current expiry time. Cannot be combined with persist.
+    #[prost(enumeration = "ExpireCondition", tag = "7")]
+    pub condition: i32,
+    /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The new expiry time; one of these is required.
+    #[prost(oneof = "hash_expire_request::Expiry", tags = "4, 5, 6")]
+    pub expiry: ::core::option::Option<hash_expire_request::Expiry>,
+}
+/// Nested message and enum types in `HashExpireRequest`.
+pub mod hash_expire_request {
+    /// The new expiry time; one of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expiry {
+        /// A time to live, greater than zero and rounded up to whole milliseconds.
+        #[prost(message, tag = "4")]
+        Ttl(::prost_types::Duration),
+        /// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+        #[prost(message, tag = "5")]
+        ExpireAt(::prost_types::Timestamp),
+        /// If true, remove the expiry times.
+        #[prost(bool, tag = "6")]
+        Persist(bool),
+    }
+}
+/// Reports which expiry times were changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashExpireResponse {
+    /// The responding node and its log position.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// For each field of the request, in its order: whether it exists, the condition was true and, with persist, it had an
+    /// expiry time.
+    #[prost(bool, repeated, tag = "2")]
+    pub applied: ::prost::alloc::vec::Vec<bool>,
+}
+/// Asks for the times to live of fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashTtlRequest {
+    /// Database to read from.
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    /// The key of the hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The fields, at least one.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The consistency of the read.
+    #[prost(enumeration = "ReadMode", tag = "14")]
+    pub read_mode: i32,
+}
+/// A field's time to live.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FieldTtl {
+    /// Whether the field exists.
+    #[prost(bool, tag = "1")]
+    pub exists: bool,
+    /// Time until the field expires; absent if the field does not exist or never expires.
+    #[prost(message, optional, tag = "2")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+}
+/// The times to live of some fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HashTtlResponse {
+    /// The responding node and its log position.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// One for each field of the request, in its order.
+    #[prost(message, repeated, tag = "2")]
+    pub ttls: ::prost::alloc::vec::Vec<FieldTtl>,
+}
+/// Asks to set fields of a hash and their expiry time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HashSetWithExpiryRequest {
+    /// Database to write to.
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    /// The key of the hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// Fields and values, at least one. If a field appears twice, the last value wins.
+    #[prost(message, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<FieldValue>,
+    /// The condition for the write, which is about the fields: none of them exists, or all of them exist.
+    #[prost(enumeration = "SetCondition", tag = "7")]
+    pub condition: i32,
+    /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The new expiry time; one of these is required.
+    #[prost(oneof = "hash_set_with_expiry_request::Expiry", tags = "4, 5, 6")]
+    pub expiry: ::core::option::Option<hash_set_with_expiry_request::Expiry>,
+}
+/// Nested message and enum types in `HashSetWithExpiryRequest`.
+pub mod hash_set_with_expiry_request {
+    /// The new expiry time; one of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expiry {
+        /// A time to live, greater than zero and rounded up to whole milliseconds.
+        #[prost(message, tag = "4")]
+        Ttl(::prost_types::Duration),
+        /// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+        #[prost(message, tag = "5")]
+        ExpireAt(::prost_types::Timestamp),
+        /// If true, each field keeps its current expiry time.
+        #[prost(bool, tag = "6")]
+        KeepTtl(bool),
+    }
+}
+/// Reports whether the fields were set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashSetWithExpiryResponse {
+    /// The responding node and its log position.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// Whether the condition was true. Either all fields were set, or none.
+    #[prost(bool, tag = "2")]
+    pub applied: bool,
+}
+/// Asks for fields of a hash, and to change their expiry times.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashGetAndExpireRequest {
+    /// Database to write to.
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    /// The key of the hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The fields, at least one.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The new expiry time; one of these is required.
+    #[prost(oneof = "hash_get_and_expire_request::Expiry", tags = "4, 5, 6")]
+    pub expiry: ::core::option::Option<hash_get_and_expire_request::Expiry>,
+}
+/// Nested message and enum types in `HashGetAndExpireRequest`.
+pub mod hash_get_and_expire_request {
+    /// The new expiry time; one of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expiry {
+        /// A time to live, greater than zero and rounded up to whole milliseconds.
+        #[prost(message, tag = "4")]
+        Ttl(::prost_types::Duration),
+        /// An absolute time after 1970, in whole milliseconds. A time in the past deletes the fields.
+        #[prost(message, tag = "5")]
+        ExpireAt(::prost_types::Timestamp),
+        /// If true, remove the expiry times.
+        #[prost(bool, tag = "6")]
+        Persist(bool),
+    }
+}
+/// The values of the fields whose expiry times were changed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HashGetAndExpireResponse {
+    /// The responding node and its log position.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// One for each field of the request, in its order.
+    #[prost(message, repeated, tag = "2")]
+    pub lookups: ::prost::alloc::vec::Vec<Lookup>,
+}
+/// Asks for fields of a hash, and to remove them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashGetAndDeleteRequest {
+    /// Database to remove from.
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    /// The key of the hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The fields, at least one.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Unique id of this write, at most 64 bytes, such as a random UUID. See request ids above.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// The values of the removed fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HashGetAndDeleteResponse {
+    /// The responding node and its log position.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// One for each field of the request, in its order.
+    #[prost(message, repeated, tag = "2")]
+    pub lookups: ::prost::alloc::vec::Vec<Lookup>,
+}
 /// Asks to put values into a list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPushRequest {
@@ -2785,7 +2989,7 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("redan.kv.v1.KVService", "CompareAndSwap"));
             self.inner.unary(req, path, codec).await
         }
-        /// Atomically sets fields of a hash, and creates the hash if needed.
+        /// Atomically sets fields of a hash, and creates the hash if needed. The fields lose their expiry times.
         pub async fn hash_set(
             &mut self,
             request: impl tonic::IntoRequest<super::HashSetRequest>,
@@ -2933,6 +3137,131 @@ pub mod kv_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashScan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets or removes the expiry times of fields of a hash. When the last field expires, the key is deleted.
+        pub async fn hash_expire(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashExpireRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashExpireResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redan.kv.v1.KVService/HashExpire",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashExpire"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads the times to live of fields of a hash.
+        pub async fn hash_ttl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashTtlRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashTtlResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redan.kv.v1.KVService/HashTtl",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashTtl"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Atomically sets fields of a hash and their expiry time, optionally with a condition.
+        pub async fn hash_set_with_expiry(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashSetWithExpiryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashSetWithExpiryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redan.kv.v1.KVService/HashSetWithExpiry",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashSetWithExpiry"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Atomically reads fields of a hash, and sets or removes their expiry times.
+        pub async fn hash_get_and_expire(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashGetAndExpireRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashGetAndExpireResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redan.kv.v1.KVService/HashGetAndExpire",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashGetAndExpire"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Atomically reads and deletes fields of a hash.
+        pub async fn hash_get_and_delete(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashGetAndDeleteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashGetAndDeleteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/redan.kv.v1.KVService/HashGetAndDelete",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("redan.kv.v1.KVService", "HashGetAndDelete"));
             self.inner.unary(req, path, codec).await
         }
         /// Atomically pushes values onto one end of a list, and creates the list if needed.
@@ -3906,7 +4235,7 @@ pub mod kv_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Atomically sets fields of a hash, and creates the hash if needed.
+        /// Atomically sets fields of a hash, and creates the hash if needed. The fields lose their expiry times.
         async fn hash_set(
             &self,
             request: tonic::Request<super::HashSetRequest>,
@@ -3962,6 +4291,56 @@ pub mod kv_service_server {
             request: tonic::Request<super::HashScanRequest>,
         ) -> std::result::Result<
             tonic::Response<super::HashScanResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Sets or removes the expiry times of fields of a hash. When the last field expires, the key is deleted.
+        async fn hash_expire(
+            &self,
+            request: tonic::Request<super::HashExpireRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashExpireResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reads the times to live of fields of a hash.
+        async fn hash_ttl(
+            &self,
+            request: tonic::Request<super::HashTtlRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashTtlResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Atomically sets fields of a hash and their expiry time, optionally with a condition.
+        async fn hash_set_with_expiry(
+            &self,
+            request: tonic::Request<super::HashSetWithExpiryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashSetWithExpiryResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Atomically reads fields of a hash, and sets or removes their expiry times.
+        async fn hash_get_and_expire(
+            &self,
+            request: tonic::Request<super::HashGetAndExpireRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashGetAndExpireResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Atomically reads and deletes fields of a hash.
+        async fn hash_get_and_delete(
+            &self,
+            request: tonic::Request<super::HashGetAndDeleteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashGetAndDeleteResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -5252,6 +5631,230 @@ pub mod kv_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HashScanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redan.kv.v1.KVService/HashExpire" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashExpireSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::HashExpireRequest>
+                    for HashExpireSvc<T> {
+                        type Response = super::HashExpireResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashExpireRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::hash_expire(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashExpireSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redan.kv.v1.KVService/HashTtl" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashTtlSvc<T: KvService>(pub Arc<T>);
+                    impl<T: KvService> tonic::server::UnaryService<super::HashTtlRequest>
+                    for HashTtlSvc<T> {
+                        type Response = super::HashTtlResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashTtlRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::hash_ttl(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashTtlSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redan.kv.v1.KVService/HashSetWithExpiry" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashSetWithExpirySvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::HashSetWithExpiryRequest>
+                    for HashSetWithExpirySvc<T> {
+                        type Response = super::HashSetWithExpiryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashSetWithExpiryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::hash_set_with_expiry(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashSetWithExpirySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redan.kv.v1.KVService/HashGetAndExpire" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashGetAndExpireSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::HashGetAndExpireRequest>
+                    for HashGetAndExpireSvc<T> {
+                        type Response = super::HashGetAndExpireResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashGetAndExpireRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::hash_get_and_expire(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashGetAndExpireSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/redan.kv.v1.KVService/HashGetAndDelete" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashGetAndDeleteSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::HashGetAndDeleteRequest>
+                    for HashGetAndDeleteSvc<T> {
+                        type Response = super::HashGetAndDeleteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashGetAndDeleteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::hash_get_and_delete(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashGetAndDeleteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

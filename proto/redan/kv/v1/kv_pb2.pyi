@@ -543,6 +543,136 @@ class HashScanResponse(_message.Message):
     next_page_token: str
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
+class HashExpireRequest(_message.Message):
+    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "condition", "request_id")
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_AT_FIELD_NUMBER: _ClassVar[int]
+    PERSIST_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    database: int
+    key: bytes
+    fields: _containers.RepeatedScalarFieldContainer[bytes]
+    ttl: _duration_pb2.Duration
+    expire_at: _timestamp_pb2.Timestamp
+    persist: bool
+    condition: ExpireCondition
+    request_id: str
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., condition: _Optional[_Union[ExpireCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class HashExpireResponse(_message.Message):
+    __slots__ = ("header", "applied")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    applied: _containers.RepeatedScalarFieldContainer[bool]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., applied: _Optional[_Iterable[bool]] = ...) -> None: ...
+
+class HashTtlRequest(_message.Message):
+    __slots__ = ("database", "key", "fields", "read_mode")
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    READ_MODE_FIELD_NUMBER: _ClassVar[int]
+    database: int
+    key: bytes
+    fields: _containers.RepeatedScalarFieldContainer[bytes]
+    read_mode: ReadMode
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ...) -> None: ...
+
+class FieldTtl(_message.Message):
+    __slots__ = ("exists", "ttl")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    exists: bool
+    ttl: _duration_pb2.Duration
+    def __init__(self, exists: _Optional[bool] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+
+class HashTtlResponse(_message.Message):
+    __slots__ = ("header", "ttls")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    TTLS_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    ttls: _containers.RepeatedCompositeFieldContainer[FieldTtl]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., ttls: _Optional[_Iterable[_Union[FieldTtl, _Mapping]]] = ...) -> None: ...
+
+class HashSetWithExpiryRequest(_message.Message):
+    __slots__ = ("database", "key", "entries", "ttl", "expire_at", "keep_ttl", "condition", "request_id")
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_AT_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    database: int
+    key: bytes
+    entries: _containers.RepeatedCompositeFieldContainer[FieldValue]
+    ttl: _duration_pb2.Duration
+    expire_at: _timestamp_pb2.Timestamp
+    keep_ttl: bool
+    condition: SetCondition
+    request_id: str
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[FieldValue, _Mapping]]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[SetCondition, str]] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class HashSetWithExpiryResponse(_message.Message):
+    __slots__ = ("header", "applied")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    applied: bool
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., applied: _Optional[bool] = ...) -> None: ...
+
+class HashGetAndExpireRequest(_message.Message):
+    __slots__ = ("database", "key", "fields", "ttl", "expire_at", "persist", "request_id")
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_AT_FIELD_NUMBER: _ClassVar[int]
+    PERSIST_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    database: int
+    key: bytes
+    fields: _containers.RepeatedScalarFieldContainer[bytes]
+    ttl: _duration_pb2.Duration
+    expire_at: _timestamp_pb2.Timestamp
+    persist: bool
+    request_id: str
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expire_at: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., persist: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class HashGetAndExpireResponse(_message.Message):
+    __slots__ = ("header", "lookups")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    lookups: _containers.RepeatedCompositeFieldContainer[Lookup]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., lookups: _Optional[_Iterable[_Union[Lookup, _Mapping]]] = ...) -> None: ...
+
+class HashGetAndDeleteRequest(_message.Message):
+    __slots__ = ("database", "key", "fields", "request_id")
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    database: int
+    key: bytes
+    fields: _containers.RepeatedScalarFieldContainer[bytes]
+    request_id: str
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., fields: _Optional[_Iterable[bytes]] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class HashGetAndDeleteResponse(_message.Message):
+    __slots__ = ("header", "lookups")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_FIELD_NUMBER: _ClassVar[int]
+    header: ResponseHeader
+    lookups: _containers.RepeatedCompositeFieldContainer[Lookup]
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., lookups: _Optional[_Iterable[_Union[Lookup, _Mapping]]] = ...) -> None: ...
+
 class ListPushRequest(_message.Message):
     __slots__ = ("database", "key", "values", "end", "if_present", "request_id")
     DATABASE_FIELD_NUMBER: _ClassVar[int]

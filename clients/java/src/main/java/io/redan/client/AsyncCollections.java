@@ -2,11 +2,16 @@ package io.redan.client;
 
 import io.redan.kv.v1.FieldValue;
 import io.redan.kv.v1.HashDeleteRequest;
+import io.redan.kv.v1.HashExpireRequest;
 import io.redan.kv.v1.HashGetAllRequest;
+import io.redan.kv.v1.HashGetAndDeleteRequest;
+import io.redan.kv.v1.HashGetAndExpireRequest;
 import io.redan.kv.v1.HashGetRequest;
 import io.redan.kv.v1.HashIncrementRequest;
 import io.redan.kv.v1.HashScanRequest;
 import io.redan.kv.v1.HashSetRequest;
+import io.redan.kv.v1.HashSetWithExpiryRequest;
+import io.redan.kv.v1.HashTtlRequest;
 import io.redan.kv.v1.KVServiceGrpc;
 import io.redan.kv.v1.ListLengthRequest;
 import io.redan.kv.v1.ListMoveRequest;
@@ -98,6 +103,100 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
             .setField(Text.encoded(field))
             .setDelta(delta);
     return write(KVServiceGrpc.getHashIncrementMethod(), request, response -> response.getValue());
+  }
+
+  /** Lets fields expire after a while, and returns for each whether it exists and so will. */
+  public CompletableFuture<List<Boolean>> hashExpire(String key, Duration ttl, String... fields) {
+    return hashExpire(key, Expiry.after(ttl), ExpireCondition.ALWAYS, fields);
+  }
+
+  /** Lets those fields expire that meet a condition, and returns for each whether it will. */
+  public CompletableFuture<List<Boolean>> hashExpire(
+      String key, Expiry expiry, ExpireCondition condition, String... fields) {
+    var request =
+        HashExpireRequest.newBuilder()
+            .setKey(Text.encoded(key))
+            .addAllFields(names(fields))
+            .setCondition(condition.sent);
+    expiry.applyTo(request);
+    return write(KVServiceGrpc.getHashExpireMethod(), request, done -> done.getAppliedList());
+  }
+
+  /** Removes the deadlines of fields, and returns for each whether it had one. */
+  public CompletableFuture<List<Boolean>> hashPersist(String key, String... fields) {
+    var request =
+        HashExpireRequest.newBuilder()
+            .setKey(Text.encoded(key))
+            .addAllFields(names(fields))
+            .setPersist(true);
+    return write(KVServiceGrpc.getHashExpireMethod(), request, done -> done.getAppliedList());
+  }
+
+  /** Returns how long the fields that exist still live, {@link Expiry#NEVER} without a deadline. */
+  public CompletableFuture<Map<String, Duration>> hashTtl(String key, String... fields) {
+    var request = HashTtlRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
+    return read(
+        KVServiceGrpc.getHashTtlMethod(),
+        request,
+        response -> {
+          Map<String, Duration> ttls = new LinkedHashMap<>();
+          for (var at = 0; at < fields.length; at++) {
+            var field = response.getTtls(at);
+            if (field.getExists()) {
+              ttls.put(fields[at], field.hasTtl() ? Times.duration(field.getTtl()) : Expiry.NEVER);
+            }
+          }
+          return ttls;
+        });
+  }
+
+  /** Sets fields and their deadline in one step. Returns true. */
+  public CompletableFuture<Boolean> hashSetWithExpiry(
+      String key, Map<String, V> fields, Expiry expiry) {
+    return hashSetWithExpiry(HashSetWithExpiryRequest.newBuilder(), key, fields, expiry);
+  }
+
+  /** Sets fields and their deadline if none or all of them exist, and returns whether it did. */
+  public CompletableFuture<Boolean> hashSetWithExpiry(
+      String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
+    var request = HashSetWithExpiryRequest.newBuilder().setCondition(condition.sent);
+    return hashSetWithExpiry(request, key, fields, expiry);
+  }
+
+  private CompletableFuture<Boolean> hashSetWithExpiry(
+      HashSetWithExpiryRequest.Builder request, String key, Map<String, V> fields, Expiry expiry) {
+    expiry.applyTo(request.setKey(Text.encoded(key)));
+    fields.forEach(
+        (field, value) ->
+            request.addEntries(
+                FieldValue.newBuilder().setField(Text.encoded(field)).setValue(encoded(value))));
+    return write(KVServiceGrpc.getHashSetWithExpiryMethod(), request, done -> done.getApplied());
+  }
+
+  /** Returns the fields that exist, and lets them expire after a while or {@link Expiry#NEVER}. */
+  public CompletableFuture<Map<String, V>> hashGetAndExpire(
+      String key, Duration ttl, String... fields) {
+    var request =
+        HashGetAndExpireRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
+    if (ttl.equals(Expiry.NEVER)) {
+      request.setPersist(true);
+    } else {
+      request.setTtl(Times.duration(ttl));
+    }
+    return write(
+        KVServiceGrpc.getHashGetAndExpireMethod(),
+        request,
+        response -> found(fields, response.getLookupsList()));
+  }
+
+  /** Removes fields, and returns those that existed with their values. */
+  public CompletableFuture<Map<String, V>> hashGetAndDelete(String key, String... fields) {
+    var request =
+        HashGetAndDeleteRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
+    return write(
+        KVServiceGrpc.getHashGetAndDeleteMethod(),
+        request,
+        response -> found(fields, response.getLookupsList()));
   }
 
   /** Returns a page of the fields that match a pattern, as {@link #scan} does with keys. */

@@ -51,6 +51,48 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashIncrement(key, field, delta));
   }
 
+  /** Lets fields expire after a while, and returns for each whether it exists and so will. */
+  public List<Boolean> hashExpire(String key, Duration ttl, String... fields) {
+    return Waiting.on(async.hashExpire(key, ttl, fields));
+  }
+
+  /** Lets those fields expire that meet a condition, and returns for each whether it will. */
+  public List<Boolean> hashExpire(
+      String key, Expiry expiry, ExpireCondition condition, String... fields) {
+    return Waiting.on(async.hashExpire(key, expiry, condition, fields));
+  }
+
+  /** Removes the deadlines of fields, and returns for each whether it had one. */
+  public List<Boolean> hashPersist(String key, String... fields) {
+    return Waiting.on(async.hashPersist(key, fields));
+  }
+
+  /** Returns how long the fields that exist still live, {@link Expiry#NEVER} without a deadline. */
+  public Map<String, Duration> hashTtl(String key, String... fields) {
+    return Waiting.on(async.hashTtl(key, fields));
+  }
+
+  /** Sets fields and their deadline in one step. Returns true. */
+  public boolean hashSetWithExpiry(String key, Map<String, V> fields, Expiry expiry) {
+    return Waiting.on(async.hashSetWithExpiry(key, fields, expiry));
+  }
+
+  /** Sets fields and their deadline if none or all of them exist, and returns whether it did. */
+  public boolean hashSetWithExpiry(
+      String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
+    return Waiting.on(async.hashSetWithExpiry(key, fields, expiry, condition));
+  }
+
+  /** Returns the fields that exist, and lets them expire after a while or {@link Expiry#NEVER}. */
+  public Map<String, V> hashGetAndExpire(String key, Duration ttl, String... fields) {
+    return Waiting.on(async.hashGetAndExpire(key, ttl, fields));
+  }
+
+  /** Removes fields, and returns those that existed with their values. */
+  public Map<String, V> hashGetAndDelete(String key, String... fields) {
+    return Waiting.on(async.hashGetAndDelete(key, fields));
+  }
+
   /** Returns the fields that match a pattern, as {@link #scan} does with keys. */
   public Pages<Map.Entry<String, V>> hashScan(String key, String match) {
     return new Pages<>(page -> async.hashScan(key, match, page));

@@ -143,6 +143,24 @@ class RealNodesTest {
   }
 
   @Test
+  void expiringFields() {
+    var hour = Duration.ofHours(1);
+    var fields = Map.of("a", "1", "b", "2", "c", "3");
+    assertTrue(client.hashSetWithExpiry("e", fields, Expiry.after(hour)));
+    assertFalse(client.hashSetWithExpiry("e", fields, Expiry.KEEP, SetCondition.IF_ABSENT));
+    assertEquals(List.of(true, false), client.hashPersist("e", "b", "none"));
+    assertEquals(List.of(true), client.hashExpire("e", hour.multipliedBy(5), "a"));
+    assertEquals(Map.of("c", "3"), client.hashGetAndExpire("e", Expiry.NEVER, "c", "none"));
+    assertTrue(client.hashTtl("e", "a").get("a").compareTo(hour) > 0);
+    assertEquals(
+        Map.of("b", Expiry.NEVER, "c", Expiry.NEVER), client.hashTtl("e", "b", "c", "none"));
+    var past = Expiry.at(Instant.ofEpochSecond(1));
+    assertEquals(
+        List.of(true, false), client.hashExpire("e", past, ExpireCondition.IF_SOME, "a", "b"));
+    assertEquals(Map.of("b", "2"), client.hashGetAndDelete("e", "a", "b"));
+  }
+
+  @Test
   void hashes() {
     assertEquals(2, client.hashSet("h", Map.of("a", "1", "b", "x")));
     assertFalse(client.hashSet("h", "b", "y"));

@@ -1,0 +1,108 @@
+"""The calls of KVService for hash fields that expire, each translated to a Redis command.
+
+They are calls of their own and not options of HashSet and HashGet, because an older node would ignore an unknown option
+and store a field that never expires.
+
+Guarantees: the same as grpc/kv.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: redan/kv/v1/kv.proto.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from google.protobuf.duration_pb2 import Duration
+
+from kvservice.grpc.backend import Backend
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import bytes_of, check_key, check_values, deadline_ms, integer_of, known, list_of, ttl_ms
+from kvservice.grpc.hashes import check_entries
+from kvservice.grpc.kv import EXPIRE_CONDITIONS, TTL_NEVER, TTL_NO_KEY
+from kvservice.grpc.status import InvalidField
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from redan.kv.v1 import kv_pb2
+
+SET_CONDITIONS: Final = {
+    kv_pb2.SET_CONDITION_UNSPECIFIED: [],
+    kv_pb2.SET_CONDITION_IF_ABSENT: [b"FNX"],
+    kv_pb2.SET_CONDITION_IF_PRESENT: [b"FXX"],
+}
+EXPIRE_COMMANDS: Final = {b"PX": b"HPEXPIRE", b"PXAT": b"HPEXPIREAT", b"PERSIST": b"HPERSIST"}
+
+Expiring = kv_pb2.HashExpireRequest | kv_pb2.HashSetWithExpiryRequest | kv_pb2.HashGetAndExpireRequest
+
+
+def _expiry(request: Expiring, flag: str, word: bytes) -> Args:
+    """Return the option for a request's ``expiry``, whose third choice is ``flag``. Raise InvalidField."""
+    if request.HasField("ttl"):
+        return [b"PX", b"%d" % ttl_ms(request.ttl, "ttl")]
+    if request.HasField("expire_at"):
+        return [b"PXAT", b"%d" % deadline_ms(request.expire_at, "expire_at")]
+    if getattr(request, flag):
+        return [word]
+    raise InvalidField("expiry", f"one of ttl, expire_at and {flag} is required")
+
+
+class HashExpiryCalls:
+    """The calls that set and read the expiry times of fields, or read and change fields in one step."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._config = backend.config
+
+    def _fields(self, fields: list[bytes]) -> Args:
+        return [b"FIELDS", b"%d" % len(fields), *check_values(fields, "fields", self._config)]
+
+    def _lookups(self, reply: Reply) -> list[kv_pb2.Lookup]:
+        return [kv_pb2.Lookup(value=bytes_of(value)) for value in list_of(reply)]
+
+    async def expire(self, request: kv_pb2.HashExpireRequest, context: CallContext) -> kv_pb2.HashExpireResponse:
+        """HPEXPIRE, HPEXPIREAT or HPERSIST."""
+        key, fields = check_key(request.key, "key", self._config), self._fields(request.fields[:])
+        condition = known(EXPIRE_CONDITIONS, request.condition, "condition")
+        option, *time = _expiry(request, "persist", b"PERSIST")
+        if condition and request.persist:
+            raise InvalidField("condition", "cannot go together with persist")
+        args = [EXPIRE_COMMANDS[option], key, *time, *condition, *fields]
+        results = list_of(await self._backend.once(context, request, args))
+        return kv_pb2.HashExpireResponse(header=self._backend.header(), applied=[result > 0 for result in results])
+
+    async def ttl(self, request: kv_pb2.HashTtlRequest, context: CallContext) -> kv_pb2.HashTtlResponse:
+        """HPTTL."""
+        args = [b"HPTTL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
+        results = list_of(await self._backend.read(context, request, args))
+        response = kv_pb2.HashTtlResponse(header=self._backend.header())
+        for left_ms in results:
+            field = response.ttls.add(exists=left_ms != TTL_NO_KEY)
+            if left_ms not in (TTL_NO_KEY, TTL_NEVER):
+                field.ttl.CopyFrom(Duration(seconds=left_ms // 1000, nanos=left_ms % 1000 * 1_000_000))
+        return response
+
+    async def set_with_expiry(
+        self, request: kv_pb2.HashSetWithExpiryRequest, context: CallContext
+    ) -> kv_pb2.HashSetWithExpiryResponse:
+        """HSETEX."""
+        key, pairs = check_key(request.key, "key", self._config), check_entries(request.entries, self._config)
+        options = [*known(SET_CONDITIONS, request.condition, "condition"), *_expiry(request, "keep_ttl", b"KEEPTTL")]
+        args = [b"HSETEX", key, *options, b"FIELDS", b"%d" % len(request.entries), *pairs]
+        applied = integer_of(await self._backend.once(context, request, args)) == 1
+        return kv_pb2.HashSetWithExpiryResponse(header=self._backend.header(), applied=applied)
+
+    async def get_and_expire(
+        self, request: kv_pb2.HashGetAndExpireRequest, context: CallContext
+    ) -> kv_pb2.HashGetAndExpireResponse:
+        """HGETEX."""
+        key, fields = check_key(request.key, "key", self._config), self._fields(request.fields[:])
+        args = [b"HGETEX", key, *_expiry(request, "persist", b"PERSIST"), *fields]
+        lookups = self._lookups(await self._backend.once(context, request, args))
+        return kv_pb2.HashGetAndExpireResponse(header=self._backend.header(), lookups=lookups)
+
+    async def get_and_delete(
+        self, request: kv_pb2.HashGetAndDeleteRequest, context: CallContext
+    ) -> kv_pb2.HashGetAndDeleteResponse:
+        """HGETDEL."""
+        args = [b"HGETDEL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
+        lookups = self._lookups(await self._backend.once(context, request, args))
+        return kv_pb2.HashGetAndDeleteResponse(header=self._backend.header(), lookups=lookups)
