@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import islice
 from math import isfinite
 from pathlib import Path
@@ -55,6 +57,9 @@ TTL_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
 STEP_KEYS: Final = 10_000
 """Batch size for a prefix that is too large to delete atomically. Other clients are served between batches."""
+STEP_FIELDS: Final = 1_000
+"""Fields whose TTLs one call reads, so that the request stays small."""
+LEVEL_WITHOUT_FIELD_TTLS: Final = re.compile(r"redan_feature_level:[12]\b")
 ABSENT: Final = "(none)"
 """What a table shows for a missing value."""
 
@@ -284,7 +289,7 @@ def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str,
     kind = str(client.execute("TYPE", key))
     match kind:
         case "hash":
-            return kind, ("FIELD", "VALUE"), [*islice(client.hash_scan(key), count or None)]
+            return kind, *_fields_of(client, key, count)
         case "list":
             return kind, ("VALUE",), [(value,) for value in client.list_range(key, 0, count - 1)]
         case "set":
@@ -298,6 +303,32 @@ def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str,
         case "string":
             return kind, ("VALUE",), [(client.get(key),)]
     return kind, ("VALUE",), []
+
+
+def _fields_of(client: Client, key: bytes, count: int) -> tuple[tuple[str, ...], list[tuple[Any, ...]]]:
+    """Return the headings and rows of a hash. If a field expires, they include the TTL in seconds."""
+    rows = [*islice(client.hash_scan(key), count or None)]
+    ttls = _ttls_of(client, key, [field for field, _value in rows])
+    if not any(ttl is not None and isfinite(ttl) for ttl in ttls):
+        return ("FIELD", "VALUE"), [*rows]
+    return ("FIELD", "VALUE", "TTL"), [(*row, ttl) for row, ttl in zip(rows, ttls, strict=True) if ttl is not None]
+
+
+def _ttls_of(client: Client, key: bytes, fields: list[bytes]) -> list[float | None]:
+    """Return the TTLs of fields, or nothing if the cluster has no expiring fields yet or the user may not read them."""
+    from redan_client import RedanError, RequestError
+
+    # The client would retry a call that needs a newer version until its timeout.
+    with suppress(RequestError):
+        if LEVEL_WITHOUT_FIELD_TTLS.search(str(client.execute("INFO", "raft"))):
+            return []
+    try:
+        steps = range(0, len(fields), STEP_FIELDS)
+        return [ttl for at in steps for ttl in client.hash_ttl(key, *fields[at : at + STEP_FIELDS])]
+    except RedanError as error:
+        if error.code not in ("UNIMPLEMENTED", "PERMISSION_DENIED") and error.reason != "NEWER_VERSION_NEEDED":
+            raise
+        return []
 
 
 def _element_as_json(columns: Sequence[str], element: Sequence[bytes | float | None]) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 from kvservice.commands.internal import versions
 from kvservice.commands.internal.txn import digest_of
 from kvservice.grpc.commands import bytes_of, integer_of, list_of
+from kvservice.grpc.kv import TTL_NO_KEY
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.versions import read_version
 from kvservice.http.api.call import Call
@@ -35,6 +36,7 @@ from kvservice.http.api.values import (
 )
 from kvservice.protocol.reply import Status
 from kvservice.protocol.reply_size import size_of
+from replication.feature_level import CORRECTED_LEVEL
 
 LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -63,6 +65,7 @@ class Entry(Struct, omit_defaults=True):
     score: float | str | UnsetType = UNSET
     fields: list[tuple[Bytes, Bytes]] | UnsetType = UNSET
     digest: str | UnsetType = UNSET
+    ttl_ms: Annotated[int, Meta(description="Only for a hash field that expires.")] | UnsetType = UNSET
     truncated: bool = False
 
 
@@ -103,6 +106,8 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
             limit = max(1, min(limit, key.length) * PAGE_BYTES // size_bytes)
             elements, key.cursor = await _page(call, kind, query, limit)
         key.entries = _entries(kind, elements, query)
+        if kind == "hash":
+            key.entries = await _with_ttls(call, name, elements[::2], key.entries)
     elif kind == "string" and (value := bytes_of(await call.run(b"GET", name))) is not None:
         key.length, key.digest = len(value), digest_of(value)
         key.value, key.truncated = _cut(value, query.truncate), 0 < query.truncate < len(value)
@@ -116,6 +121,17 @@ async def _version_of(call: Call, name: bytes) -> int | UnsetType:
     if not call.may(b"GET", name) or call.replica.machine.level < versions.LEVEL:
         return UNSET
     return (await read_version(call.session, name)).version
+
+
+async def _with_ttls(call: Call, name: bytes, fields: list[bytes], entries: list[Entry]) -> list[Entry]:
+    """Add the TTLs of fields, if the user may read them. Fields that have gone since the scan are left out."""
+    command = (b"HPTTL", name, b"FIELDS", b"%d" % len(fields), *fields)
+    if not fields or call.replica.machine.level < CORRECTED_LEVEL or not call.may(*command):
+        return entries
+    ttls_ms = list_of(await call.run(*command))
+    for entry, ttl_ms in zip(entries, ttls_ms, strict=True):
+        entry.ttl_ms = ttl_ms if ttl_ms >= 0 else UNSET
+    return [entry for entry, ttl_ms in zip(entries, ttls_ms, strict=True) if ttl_ms != TTL_NO_KEY]
 
 
 async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[list[Any], str | None]:

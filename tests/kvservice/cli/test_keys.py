@@ -108,6 +108,25 @@ async def test_what_a_key_holds_is_shown_whatever_its_type(
         assert (await terminal.json("show", "k"))["elements"] == elements
 
 
+async def test_a_hash_is_shown_with_the_ttls_of_its_fields(capsys: pytest.CaptureFixture[str]) -> None:
+    async with serving() as (node, client):
+        terminal = Terminal(node.api.address, capsys)
+        await client.execute(b"HSET", b"k", b"a", b"1", b"b", b"2")
+        await client.execute(b"HEXPIRE", b"k", b"9000", b"FIELDS", b"1", b"b")
+        assert (await terminal.run("show", "k")).split()[:6] == ["FIELD", "VALUE", "TTL", "a", "1", "inf"]
+        ttls = [element["ttl"] for element in (await terminal.json("show", "k"))["elements"]]
+        assert ttls == ["inf", pytest.approx(8500, abs=500)]
+
+
+async def test_a_hash_is_shown_by_a_cluster_that_is_not_upgraded_yet(capsys: pytest.CaptureFixture[str]) -> None:
+    async with serving() as (node, client):
+        await client.execute(b"HSET", b"k", b"a", b"1")
+        node.machine.reported_level = 2
+        assert node.machine.level == 2
+        assert await Terminal(node.api.address, capsys).run("show", "k") == "FIELD  VALUE\na      1\n"
+        assert "hpttl" not in str(await client.execute(b"INFO", b"commandstats"))
+
+
 async def test_a_long_list_is_shown_up_to_a_limit(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"RPUSH", b"k", *(b"%d" % number for number in range(5)))

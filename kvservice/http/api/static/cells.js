@@ -2,6 +2,7 @@
 
 import { isText, printable } from "./bytes.js";
 import { h, mono } from "./dom.js";
+import { duration } from "./format.js";
 
 const CELL_CHARACTERS_MAX = 200;
 
@@ -34,6 +35,7 @@ export const ENTRY_COLUMNS = {
     (entry) => [expandable(entry.value), entry.truncated && h("span.tag", null, "too long to edit")],
     "wide",
   ],
+  ttl: ["Expires", (entry) => (entry.ttl_ms === undefined ? "never" : `in ${duration(entry.ttl_ms / 1000)}`)],
   fields: [
     "Fields",
     (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", expandable(value))),

@@ -12,6 +12,10 @@ const CHANGED = "Somebody else has changed this since it was loaded. Close this 
 const KEY_CHANGED =
   "Somebody else has changed this key, or it was loaded too long ago. Close this dialog to see its current state.";
 const NO_VERSION = "The console cannot check whether this key has changed. That needs the GET permission.";
+const NO_HSETEX =
+  "Keeping a field's expiry needs the HSETEX permission. If this field has an expiry, saving anyway removes it.";
+const FIELD_GONE = "The field no longer exists.";
+const NOT_UPGRADED = "to run a newer version"; // that error has no code of its own
 const GONE = "The key no longer exists.";
 
 // `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
@@ -32,6 +36,7 @@ function changeKey({ db, key, version }, { command, anyway, ...form }) {
     const args = command(...values);
     const [reply] = await transact(write, db, { commands: [args] });
     if (args[0] === "EXPIRE" && reply === 0) throw new ApiError({ message: GONE, applied: "no" });
+    if (reply?.[0] === -2) throw new ApiError({ message: FIELD_GONE, applied: "no" });
   }
   return ask({ ...form, submit, override: { action: anyway, submit: insist } });
 }
@@ -118,6 +123,18 @@ export function changeExpiry(opened) {
   });
 }
 
+export function changeFieldExpiry(opened, entry) {
+  const fields = ["FIELDS", 1, entry.field];
+  return changeKey(opened, {
+    title: `Expiry of the field ${entryName(opened, entry)}`,
+    text: "Leave it empty to remove the expiry.",
+    fields: [expiryField(entry.ttl_ms)],
+    action: "Save",
+    anyway: "Save anyway",
+    command: (seconds) => (seconds ? ["HEXPIRE", opened.key, seconds, ...fields] : ["HPERSIST", opened.key, ...fields]),
+  });
+}
+
 export function deleteKey(opened) {
   const { db, key, type, length } = opened;
   const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
@@ -145,7 +162,36 @@ export function addEntry({ db, key, type }) {
   });
 }
 
+// HSET would remove the field's expiry, also one that was set after the page was loaded.
+function editField(key, entry) {
+  const write = writer();
+  const { add, edit } = TYPES.hash;
+  const save = (commands) => transact(write, key.db, { compare: unchanged(key, entry), commands }, CHANGED);
+  const overwrite = (typed) => save(add(key.key, entry.field, typed));
+  async function submit(typed) {
+    try {
+      await save(edit(key.key, entry, typed));
+    } catch (error) {
+      // After another client's change there is no saving anyway.
+      if (error.isConflict) throw new ApiError(error);
+      if (error.applied !== "no") throw error;
+      if (error.code === "NOPERM") throw conflictError(`${error.message}. ${NO_HSETEX}`);
+      // Until every member has been upgraded, no field has an expiry.
+      if (!error.message.includes(NOT_UPGRADED)) throw error;
+      await overwrite(typed);
+    }
+  }
+  return ask({
+    title: `Edit ${entryName(key, entry)}`,
+    fields: [bytesField("Value", entry.value)],
+    action: "Save",
+    submit,
+    override: { action: "Save anyway", submit: overwrite },
+  });
+}
+
 export function editEntry(key, entry) {
+  if (key.type === "hash") return editField(key, entry);
   return change(key.db, {
     title: `Edit ${entryName(key, entry)}`,
     fields: [key.type === "zset" ? scoreField(entry.score) : bytesField("Value", entry.value)],

@@ -7,7 +7,7 @@ import { hexDump, isText } from "./bytes.js";
 import { ENTRY_COLUMNS, shown } from "./cells.js";
 import { VERBATIM, notice } from "./dialogs.js";
 import { button, byId, draw, h, soft, table } from "./dom.js";
-import { addEntry, changeExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
+import { addEntry, changeExpiry, changeFieldExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
 import { count, counted, duration, indentedJson, size } from "./format.js";
 import { groupsView, readGroups } from "./groups.js";
 import { TYPES, entryName } from "./types.js";
@@ -187,11 +187,13 @@ function entriesView(key) {
     button(text, editing(dialog, key, entry), { class: "quiet", "aria-label": `${text} ${entryName(key, entry)}` });
   const actions = (entry) => [
     type.edit && !entry.truncated && action("Edit", editEntry, entry),
+    key.type === "hash" && action("Expiry", changeFieldExpiry, entry),
     action("Remove", removeEntry, entry),
   ];
+  const parts = key.entries.some((entry) => "ttl_ms" in entry) ? [...type.parts, "ttl"] : type.parts;
   return [
     filterView(key),
-    table([...type.parts.map((part) => ENTRY_COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
+    table([...parts.map((part) => ENTRY_COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
     h(
       "p.row",
       null,

@@ -20,7 +20,7 @@ export const TYPES = {
     fields: () => [bytesField("Field", "", 1), bytesField("Value")],
     isNew: (key, field) => ({ key, field, digest: null }),
     add: (key, field, value) => [["HSET", key, field, value]],
-    edit: (key, { field }, value) => [["HSET", key, field, value]],
+    edit: (key, { field }, value) => [["HSETEX", key, "KEEPTTL", "FIELDS", 1, field, value]],
     remove: (key, { field }) => [["HDEL", key, field]],
   },
   list: {

@@ -6,7 +6,11 @@ import shutil
 import subprocess
 
 import pytest
+from msgspec.json import encode
 
+from kvservice.dispatch.admission import too_new
+from kvservice.http.api.errors import failure_of
+from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.http.api.calling import url_of
@@ -30,10 +34,11 @@ def run(*command, **environment):
     assert ended.returncode == 0
 
 
-def play(scenario, nodes):
+def play(scenario, nodes, **environment):
     described = {name: {"url": url_of(node), "pid": node.pid} for name, node in nodes.items()}
     script = f"tests/kvservice/http/api/browser/{scenario}.mjs"
-    run("node", "--test-reporter=spec", script, NODES=json.dumps(described), CHROMIUM=CHROMIUM, NODE_PATH=str(MODULES))
+    environment |= {"NODES": json.dumps(described), "CHROMIUM": CHROMIUM, "NODE_PATH": str(MODULES)}
+    run("node", "--test-reporter=spec", script, **environment)
 
 
 def fill(client):
@@ -62,7 +67,8 @@ def test_every_page_is_accessible_and_follows_a_failing_cluster(tmp_path):
 
 
 def test_keys_of_every_type_are_edited_without_overwriting_anybody(node):
-    play("editing", {"n1": node})
+    not_upgraded = encode(failure_of(too_new(TABLE.find_any(b"HSETEX")))).decode()
+    play("editing", {"n1": node}, NOT_UPGRADED=not_upgraded)
 
 
 def test_keys_are_searched_and_counted_groups_shown_and_commands_run(tmp_path):

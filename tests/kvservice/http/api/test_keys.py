@@ -259,3 +259,13 @@ def test_truncated_text_stays_text_and_keeps_its_digest(http):
     digest = http.put(KEY, json={"value": "äöü"}).json()["digest"]
     key = http.get(f"{KEY}&truncate=3").json()
     assert (key["value"], key["truncated"], key["length"], key["digest"]) == ("ä", True, 6, digest)
+
+
+def test_a_field_that_expires_has_its_ttl_for_a_user_who_may_read_it(http, resp):
+    resp.hset("k", mapping={"stays": "1", "expires": "2"})
+    resp.execute_command("HPEXPIRE", "k", 9_000_000, "FIELDS", 1, "expires")
+    ttls_ms = {entry["field"]: entry.get("ttl_ms") for entry in http.get(KEY).json()["entries"]}
+    assert ttls_ms == {"stays": None, "expires": pytest.approx(8_500_000, abs=500_000)}
+    resp.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-hpttl")
+    entries = http.get(KEY, auth=("app", "secret")).json()["entries"]
+    assert [sorted(entry) for entry in entries] == [["digest", "field", "value"]] * 2

@@ -157,6 +157,68 @@ test("adding replaces neither a key nor a field", async () => {
   assert.equal(await command("HGET", "taken", "f"), "old");
 });
 
+test("a field's expiry is shown, set and removed, and survives an edit", async () => {
+  const ttl = async (name) => (await command("HTTL", "sessions", "FIELDS", 1, name))[0];
+  await command("HSET", "sessions", "alice", "phone", "bob", "laptop", "carol", "tablet");
+  await open("sessions");
+  // The page does not know of this expiry.
+  await command("HEXPIRE", "sessions", 9000, "FIELDS", 1, "alice");
+  await press("Edit alice");
+  await submit({ Value: "watch" });
+  await sees(page, /^in \d+ h$/, "#key-pane");
+  assert.deepEqual([await command("HGET", "sessions", "alice"), (await ttl("alice")) > 0], ["watch", true]);
+
+  await press("Expiry bob");
+  await submit({ "Expires in (seconds)": "900000" });
+  await sees(page, /^in 10 d/, "#key-pane");
+  assert.ok((await ttl("bob")) > 9000);
+  await inspect(page, "field-expiry");
+
+  await press("Expiry alice");
+  await command("HDEL", "sessions", "carol");
+  await submit({ "Expires in (seconds)": "" });
+  await sees(page, "Not applied. Somebody else");
+  await press("Save anyway", dialog);
+  await sees(page, /^2 of 2/);
+  assert.equal(await ttl("alice"), -1);
+
+  await press("Expiry bob");
+  await command("HDEL", "sessions", "bob");
+  await submit();
+  await press("Save anyway", dialog);
+  await sees(page, "The field no longer exists");
+  await cancel();
+});
+
+test("a field is edited in a cluster that is not upgraded yet", async () => {
+  await command("HSET", "older", "f", "old");
+  await open("older");
+  await page.route("**/v1/transaction", (route) =>
+    route.request().postData().includes("HSETEX")
+      ? route.fulfill({ status: 503, body: process.env.NOT_UPGRADED })
+      : route.continue(),
+  );
+  await press("Edit f");
+  await submit({ Value: "new" });
+  await closed();
+  await page.unroute("**/v1/transaction");
+  assert.equal(await command("HGET", "older", "f"), "new");
+});
+
+test("a user who cannot keep a field's expiry is warned", async () => {
+  await command("HSETEX", "limited", "EX", 9000, "FIELDS", 1, "f", "old");
+  await command("ACL", "SETUSER", "default", "-hsetex");
+  await open("limited");
+  await press("Edit f");
+  await submit({ Value: "new" });
+  await sees(page, "saving anyway removes it");
+  assert.equal(await command("HGET", "limited", "f"), "old");
+  await press("Save anyway", dialog);
+  await closed();
+  assert.equal(await command("HGET", "limited", "f"), "new");
+  await command("ACL", "SETUSER", "default", "+@all");
+});
+
 test("of equal elements, the chosen one is removed", async () => {
   await command("RPUSH", "equal", "a", "b", "a");
   await open("equal");
