@@ -24,6 +24,7 @@ PACKAGES: Final = ROOT / "build" / "user-tools"
 PYTHON: Final = PACKAGES / "venv" / "bin" / "python"
 PYTHON_OF_ARQ: Final = PACKAGES / "arq" / "bin" / "python"
 JARS: Final = PACKAGES / "jars"
+JARS_OF_REDISSON: Final = PACKAGES / "clients" / "java"
 END_S: Final = 240
 """So long a program may take for what it has begun, on a machine that is busy."""
 ROUNDS: Final = 2
@@ -39,6 +40,7 @@ class Program:
 
     def __init__(self, folder: Path, address: tuple[str, int], runtime: str, name: str, *arguments: str) -> None:
         self.name = " ".join([name, *arguments])
+        jars = JARS_OF_REDISSON if name.startswith("Redisson") else JARS
         self._output = folder / f"{self.name}.txt"
         with self._output.open("wb") as output:
             self.running = subprocess.Popen(
@@ -46,7 +48,7 @@ class Program:
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
-                env={**os.environ, "PACKAGES": str(PACKAGES), "CLASSPATH": f"{JARS}/*"},
+                env={**os.environ, "PACKAGES": str(PACKAGES), "CLASSPATH": f"{jars}/*"},
             )
 
     @property
@@ -77,8 +79,8 @@ def started(program: Program) -> Iterator[Program]:
             program.running.kill()
 
 
-def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ...], rounds: int = ROUNDS) -> None:
-    """Have programs work side by side on a follower, and kill the leader."""
+def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ...], rounds: int = ROUNDS) -> set[str]:
+    """Have programs work side by side on a follower, and kill the leader. Return the commands that the others ran."""
     with ClusterProcesses(folder, 3) as cluster, ExitStack() as stack:
         leader, address = cluster.leader(), cluster.followers()[0].addresses["resp"]
         working = [stack.enter_context(started(Program(folder, address, runtime, *program))) for program in programs]
@@ -93,6 +95,12 @@ def work_through_a_failover(folder: Path, runtime: str, *programs: tuple[str, ..
         work_on()
         for program in working:
             program.end()
+        ran = set()
+        for node in cluster.nodes.values():
+            if node is not leader:
+                with node.client() as client:
+                    ran |= {name.removeprefix("cmdstat_") for name in client.info("commandstats")}
+        return ran
 
 
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
@@ -152,3 +160,14 @@ def test_sidekiq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
 @pytest.mark.skipif(not JARS.exists(), reason="make user-tools installs the packages for Java")
 def test_spring_session_hears_once_that_a_session_has_expired_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("java") or "java", ("SpringSessions.java",))
+
+
+@pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
+def test_the_locks_of_huey_expire_when_a_leader_dies(tmp_path: Path) -> None:
+    assert {"hsetnx", "hexpire"} <= work_through_a_failover(tmp_path, str(PYTHON), ("huey_locks.py",))
+
+
+@pytest.mark.skipif(not JARS_OF_REDISSON.exists(), reason="make user-tools installs the packages for Java")
+def test_the_entries_of_a_redisson_cache_expire_or_stay_when_a_leader_dies(tmp_path: Path) -> None:
+    ran = work_through_a_failover(tmp_path, which("java") or "java", ("RedissonCaches.java",))
+    assert {"hpexpire", "hpersist", "hpttl"} <= ran
