@@ -36,6 +36,8 @@ class Conditions(NamedTuple):
     """The number of clients that cache what they read through scripts."""
     stream_workers: int = 0
     """The number of clients that take jobs from a stream of Redis 8."""
+    field_clients: int = 0
+    """The number of clients that use hashes with expiring fields."""
     evicts: bool = False
     """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)

@@ -14,6 +14,7 @@ from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.consumers import check_stream, consumer_clients
+from kvservice.simulation.field_clients import check_fields, field_clients
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lockers import check_locks, locking_clients
 from kvservice.simulation.messages import messaging_clients
@@ -22,6 +23,7 @@ from kvservice.simulation.queues import check_queue, queue_clients, working_clie
 from kvservice.simulation.range_clients import range_clients
 from kvservice.simulation.stream_jobs import check_stream_jobs, stream_job_clients
 from kvservice.simulation.swappers import swapping_clients
+from kvservice.simulation.timeline import Timeline
 from kvservice.simulation.watchers import watching_clients
 from kvservice.state_machine.machine import Machine
 
@@ -45,6 +47,9 @@ MIXERS: Final = 3
 EVICTION_AT: Final = frozenset({3, 9})
 WORKERS_AT: Final = frozenset({0, 5, 8})
 WORKERS: Final = 2
+FIELD_CLIENTS_AT: Final = frozenset({2, 6})
+"""Without maxmemory; the second is a run with an upgrade."""
+FIELD_CLIENTS: Final = 3
 
 
 def evicts(conditions: Conditions, seed: int) -> bool:
@@ -54,6 +59,7 @@ def evicts(conditions: Conditions, seed: int) -> bool:
 
 def extra_clients(
     conditions: Conditions,
+    timeline: Timeline,
     seed: int,
     clock: VirtualClock,
     ledger: Ledger,
@@ -69,6 +75,7 @@ def extra_clients(
     has_stream_workers = conditions == ANY and seed % 100 in STREAM_WORKERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
     has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
+    has_field_clients = conditions == ANY and seed % SEEDS in FIELD_CLIENTS_AT
     return [
         *queue_clients(conditions.takers, *of_run),
         *messaging_clients(conditions.publishers, *of_run),
@@ -80,11 +87,12 @@ def extra_clients(
         *caching_clients(CACHERS if has_cachers else conditions.cachers, *of_run),
         *stream_job_clients(STREAM_WORKERS if has_stream_workers else conditions.stream_workers, *of_run),
         *mixing_clients(MIXERS if has_mixers else conditions.mixers, evicts(conditions, seed), *of_run),
+        *field_clients(FIELD_CLIENTS if has_field_clients else conditions.field_clients, timeline, *of_run),
         *working_clients(WORKERS if has_workers else conditions.workers, *of_run),
     ]
 
 
 def check_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
-    for check in (check_queue, check_stream, check_stream_jobs, check_locks):
+    for check in (check_fields, check_queue, check_stream, check_stream_jobs, check_locks):
         check(clients, clock, machine)

@@ -41,12 +41,14 @@ class Timeline:
         self._offset_ms_min = min(self._offset_ms_min, offset_ms)
         self._offset_ms_max = max(self._offset_ms_max, offset_ms)
 
-    @property
-    def earliest_ms(self) -> int:
-        """No node takes the time to be earlier than this. Old offsets count, as a node distrusts a jump for a while."""
-        return EPOCH_MS + self._clock.now_us // 1000 + self._offset_ms_min
+    def earliest_ms(self, since_us: int) -> int:
+        """Return the earliest time that a node can have used since a moment.
+
+        Old offsets count, as a node distrusts a jump for a while.
+        """
+        return EPOCH_MS + since_us // 1000 + self._offset_ms_min
 
     @property
     def latest_ms(self) -> int:
-        """No node takes the time to be later than this. Old offsets count, as the log's time never goes back."""
+        """The latest time that a node can have used. Old offsets count, as the log's time never goes back."""
         return EPOCH_MS + self._clock.now_us // 1000 + self._offset_ms_max

@@ -72,7 +72,9 @@ class World(Cluster):
             self._add_client(only_reads=True)
         counts = counts_by_seed(seed) if conditions == ANY else (conditions.transactors, conditions.scripters)
         self.clients += programs(*counts, seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
-        self.clients += extra_clients(conditions, seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
+        self.clients += extra_clients(
+            conditions, self.timeline, seed, self.clock, self.ledger, self._servers, self._usual_pause_us
+        )
         self._check_livelock()
         for host in self.hosts.values():
             host.was_member = True

@@ -42,6 +42,7 @@ from tests.simulation import (
     planted_in_collections,
     planted_in_elections,
     planted_in_events,
+    planted_in_fields,
     planted_in_followers,
     planted_in_locks,
     planted_in_messages,
@@ -75,6 +76,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_events)
     | _plants(planted_in_locks)
     | _plants(planted_in_ranges)
+    | _plants(planted_in_fields)
     | _plants(planted_between_paths)
     | _plants(planted_in_followers)
 )
@@ -113,6 +115,7 @@ MESSAGES: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, pub
 EVENTS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, watchers=4)
 LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "snapshot"), 700_000, 100_000, lockers=5)
 RANGES: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, rangers=3)
+FIELDS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, field_clients=4)
 LISTS: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, types=("list",))
 HASHES: Final = LISTS._replace(types=("hash",))
 SORTED_SETS: Final = LISTS._replace(types=("zset",))
@@ -125,6 +128,8 @@ ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 WHERE: Final[dict[str, Conditions]] = {
+    "keeps the deadline of an overwritten field": FIELDS,
+    "loads fields without their deadlines": FIELDS._replace(faults=("snapshot", "snapshot", "kill")),
     "leader counts what its disk has not": FORGETFUL,
     "commits older terms by counting": CROWD,
     "counts learners": COMING_AND_GOING,

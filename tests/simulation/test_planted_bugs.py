@@ -29,6 +29,8 @@ def failure_without_a_bug(seed: int, conditions: Conditions) -> str | None:
 
 
 RULES_BROKEN = {
+    "keeps the deadline of an overwritten field": "expiring fields",
+    "loads fields without their deadlines": "equal states",
     "starts without what derives from its tables": "equal states",
     "logs one effect for a whole transaction": "linearizability",
     "reads behind an entry that was proposed before": "linearizability",

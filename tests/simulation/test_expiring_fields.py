@@ -1,0 +1,94 @@
+"""Hash fields that expire, in simulated clusters; and the model that they are checked by."""
+
+from __future__ import annotations
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from kvservice.keyspace import pausing
+from kvservice.simulation import field_models
+from kvservice.simulation.field_clients import field_command, hashes_of, result_of
+from kvservice.simulation.history import Operation
+from kvservice.simulation.linearizability import check
+from kvservice.simulation.world import World
+from tests.harness.oracle import REDIS_8_8, Oracle
+from tests.simulation.planted_bugs import FIELDS
+from tests.simulation.test_models import told
+
+RUNS = {
+    "failovers": FIELDS._replace(faults=("transfer", "partition", "pause", "members")),
+    "snapshots": FIELDS._replace(faults=("snapshot", "kill", "wipe", "power cut")),
+    "clock steps": FIELDS._replace(faults=("clock step", "transfer", "kill")),
+    "leases": FIELDS._replace(faults=("partition", "slow link"), lease=True),
+    "notifications": FIELDS._replace(watchers=2),
+    "entries that pause": FIELDS._replace(entry_pause_us=15_000),
+    "an upgrade": FIELDS._replace(faults=("kill", "transfer"), first_level=2),
+}
+
+
+@pytest.mark.parametrize("name", RUNS)
+def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeypatch):
+    monkeypatch.setattr(pausing, "PIECE", 1)
+    world = World(2, RUNS[name])
+    world.run(15.0)
+    hashes = hashes_of(world.clients)
+    assert hashes.checked > 100
+    assert hashes.undecided == 0
+
+
+@pytest.mark.tools
+def test_the_model_answers_what_redis_answers():
+    random, numbers, state, asked = Random(1), count(), None, set()
+    with Oracle(server=REDIS_8_8) as oracle:
+        start_ms = int(told(oracle.send([[b"TIME"]])[0])[0]) * 1000
+        for _ in range(4000):
+            # Deadlines have passed, or are later than the end of the test.
+            ttl_ms = random.choice((0, *range(3_600_000, 7_200_000, 600_123)))
+            now_ms = start_ms - 5000
+            command = field_command(random, b"k", ttl_ms, now_ms, lambda: b"%d" % next(numbers))
+            if command[0] == b"PEXPIRE" and not ttl_ms:
+                continue
+            (seconds, micros), reply = told(oracle.send([[b"MULTI"], [b"TIME"], command, [b"EXEC"]])[-1])
+            now_ms = int(seconds) * 1000 + int(micros) // 1000
+            for args in (field_models.tick(b"k", now_ms, names_key=True), field_models.timed(command, now_ms, now_ms)):
+                state, expected = field_models.STEPS[args[0]](state, args)
+            assert result_of(command, reply) == expected, command
+            asked.add(command[0])
+    assert asked == set(field_models.COMMANDS)
+
+
+def is_linearizable(*lines):
+    """Check operations in turn: (timestamp, whether the entry names the key), or (command, result, earliest time)."""
+    operations = []
+    for at, (first, second, *earliest) in enumerate(lines):
+        if isinstance(first, int):
+            args, result = field_models.tick(b"k", first, names_key=second), None
+        else:
+            args, result = field_models.timed(first.encode().split(), *earliest or [0], 1000), second
+        is_unknown = result is ...
+        operations.append(
+            Operation("c", 2 * at, None if is_unknown else 2 * at + 1, (args,), None if is_unknown else (result,))
+        )
+    return not check(operations, steps=field_models.STEPS).violations
+
+
+SET = (100, True), ("HSETEX k PX 10 FIELDS 1 f v", 1)
+
+
+def test_a_field_is_there_until_the_log_reaches_its_deadline_and_no_longer():
+    assert is_linearizable(*SET, (109, False), ("HGET k f", b"v"), (110, False), ("HGET k f", None))
+    assert not is_linearizable(*SET, (109, False), ("HGET k f", None))
+    assert not is_linearizable(*SET, (110, False), ("HGET k f", b"v"))
+
+
+def test_a_read_after_the_deadline_has_to_advance_the_log():
+    assert not is_linearizable(*SET, ("HGET k f", b"v", 110))
+    assert not is_linearizable(*SET, ("HGET k f", None, 110))
+
+
+def test_a_write_of_unknown_outcome_has_the_time_of_an_entry_that_names_its_key():
+    lost = ("HSETEX k PX 10 FIELDS 1 f v", ...), (100, True), (101, False), (102, True), (103, False)
+    possible = [ms for ms in range(105, 120) if is_linearizable(*lost, ("HPEXPIRETIME k FIELDS 1 f", (ms,)))]
+    assert possible == [110, 112]
