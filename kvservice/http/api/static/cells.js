@@ -35,7 +35,7 @@ export const ENTRY_COLUMNS = {
     (entry) => [expandable(entry.value), entry.truncated && h("span.tag", null, "too long to edit")],
     "wide",
   ],
-  ttl: ["Expires", (entry) => (entry.ttl_ms === undefined ? "never" : `in ${duration(entry.ttl_ms / 1000)}`)],
+  ttl: ["Expires", (entry) => (entry.ttl_ms === undefined ? "never" : `in ${duration(entry.ttl_ms / 1000)}`), "number"],
   fields: [
     "Fields",
     (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", expandable(value))),
