@@ -27,7 +27,7 @@ def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) ->
     [
         (Idempotence, "entry_of", lambda *_: None, ONE_ENTRY),
         (Idempotence, "load", lambda *_: None, ""),
-        (trimming, "cleared", lambda *_: True, DELIVERY),
+        (trimming, "acknowledged", lambda _stream, ids: ids, DELIVERY),
     ],
     ids=["ids are ignored", "a snapshot loses the ids", "ACKED trims pending entries"],
 )

@@ -19,6 +19,14 @@ def read_by_all(stream: Stream) -> int:
     return min([group.last_id for group in stream.groups.values()], default=ID_MAX)
 
 
+def acknowledged(stream: Stream, ids: list[int]) -> list[int]:
+    """Return those of some ascending ids that are pending in no group. Faster than ``cleared`` for each."""
+    left = set(ids)
+    for group in stream.groups.values():
+        left.difference_update(dict(group.pending.between(ids[0], ids[-1])))
+    return sorted(left)
+
+
 def cleared(stream: Stream, entry_id: int, policy: bytes) -> bool:
     """Apply a policy to an entry that is about to be deleted; return whether it may be."""
     if policy == ACKED:

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.streams.ids import id_of, number_of
-from kvservice.commands.streams.references import ACKED, KEEPREF, POLICIES, cleared, read_by_all
+from kvservice.commands.streams.references import ACKED, KEEPREF, POLICIES, acknowledged, cleared, read_by_all
 from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
@@ -209,14 +209,14 @@ def _trimmed_one_by_one(stream: Stream, options: Options, limit: int) -> int:
         highest_id = min(highest_id, read_by_all(stream))
     count = 0
     for ids in paced(entries.ids_by_node()):
-        if limit and count + len(ids) > limit:
+        if ids[0] > highest_id or (limit and count + len(ids) > limit):
             break
         # Redis goes no further than the first node that is not wholly in excess, even if ACKED keeps its entries.
         is_last = len(entries) - len(ids) < length_max
-        for entry_id in ids:
+        for entry_id in acknowledged(stream, ids) if policy == ACKED else ids:
             if entry_id > highest_id or len(entries) <= length_max:
                 return count
-            if cleared(stream, entry_id, policy):
+            if policy == ACKED or cleared(stream, entry_id, policy):
                 count += stream.drop(entry_id)
         if is_last:
             break
