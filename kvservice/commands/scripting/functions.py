@@ -27,7 +27,7 @@ from kvservice.commands.scripting.scripts import (
     kill,
     parts_of,
 )
-from kvservice.commands.scripting.shebang import library_name
+from kvservice.commands.scripting.shebang import check_level, library_name
 from kvservice.errors import RequestError
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
@@ -185,6 +185,7 @@ def load(ctx: Context, args: Args) -> Work:
         replaces = True
     source = bytes(args[-1])
     name = library_name(source)
+    check_level(source, ctx.tables.level)
     if not replaces and ctx.tables.of(Libraries).has(name):
         raise RequestError(f"Library '{name.decode()}' already exists")
 
@@ -244,6 +245,8 @@ def restore(ctx: Context, args: Args) -> Work:
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     sources = sources_of(args[2])
+    for source in sources:
+        check_level(source, ctx.tables.level)
 
     def settle(answer: list[Library] | ErrorReply) -> tuple[Reply, list[Args]]:
         if isinstance(answer, ErrorReply):

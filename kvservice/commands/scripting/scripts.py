@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from kvservice.commands.base.arguments import NOT_AN_INTEGER, integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.scripting.shebang import script_flags
+from kvservice.commands.scripting.shebang import check_level, script_flags
 from kvservice.errors import RedanError, RequestError, ScriptMissing
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Handler, Plane
@@ -138,6 +138,7 @@ def _evaluate(read_only: bool) -> Handler:
         source = bytes(args[1])
         work = bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
         if ctx.tables.of(Scripts).needs_keeping(script_digest(source), ctx.tables.level):
+            check_level(source, ctx.tables.level)
             work.settle = _keeping(source)
         return work
 
@@ -185,10 +186,11 @@ command.container("script", "Keeps scripts and ends them.", HELP_LINES, since="2
     complexity="O(N) where N is the length of the script",
     tips="request_policy:all_nodes response_policy:all_succeeded", access="write", is_script=True,
 )  # fmt: skip
-def load(_ctx: Context, args: Args) -> Work:
+def load(ctx: Context, args: Args) -> Work:
     """Keeps a script for EVALSHA."""
     source = bytes(args[2])
     script_flags(source)
+    check_level(source, ctx.tables.level)
 
     def settle(reply: Reply) -> tuple[Reply, list[Args]]:
         return (reply, []) if isinstance(reply, ErrorReply) else (script_digest(source), [[KEEP, b"lasting", source]])

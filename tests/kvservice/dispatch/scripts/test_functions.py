@@ -234,3 +234,18 @@ def test_a_script_sees_the_version_that_info_reports(bench: Bench, level: int) -
     bench.machine.reported_level = level
     source = "return redis.call('INFO', 'server'):match('redis_version:([%d.]+)') == redis.REDIS_VERSION"
     assert ask(bench, "EVAL", source, "0") == 1
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["EVAL", "#!lua flags=\nreturn 1", "0"],
+        ["SCRIPT", "LOAD", "#!lua flags='no-writes'\nreturn 1"],
+        ["FUNCTION", "LOAD", ONE.replace(b"=one", b'="one"')],
+    ],
+)
+def test_a_first_line_that_an_earlier_leader_would_refuse_needs_level_3(bench: Bench, command: list[str]) -> None:
+    assert ask(bench, "EVAL", "#!lua flags=no-writes\nreturn 'a'", "0") == b"a"
+    assert "newer version" in ask(bench, *command)
+    bench.machine.tables.of(FeatureLevel).raise_to(3)
+    assert not isinstance(ask(bench, *command), str)
