@@ -18,7 +18,7 @@ from itertools import chain, count
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvservice.errors import NotAppliedError, OutcomeUnknownError, ScriptStopped, TransactionAborted
+from kvservice.errors import NewerVersionNeeded, NotAppliedError, OutcomeUnknownError, ScriptStopped, TransactionAborted
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply
 from kvservice.simulation import field_models
 from kvservice.simulation.answers import answer_of
@@ -222,7 +222,7 @@ class Hashes:
             answers = tuple(answer for _, answer in results)
             record.operations.append(Operation(client, call.called, next(self._moments), commands, answers))
             if call.is_last:
-                self._check(record)
+                self.check(record)
 
     def lost(self, client: str, call: Call) -> None:
         """Record that the outcome of a call is unknown."""
@@ -231,7 +231,8 @@ class Hashes:
             commands = tuple(field_models.timed(command, 0, NEVER_MS) for command in call.commands)
             call.record.operations.append(Operation(client, call.called, None, commands, None))
 
-    def _check(self, record: Record) -> None:
+    def check(self, record: Record) -> None:
+        """Check the history of a hash, and forget it. Raises RuleBroken."""
         del self.records[record.key]
         self.spent.append(record.key)
         verdict = check(sorted(record.operations, key=lambda operation: operation.called), steps=field_models.STEPS)
@@ -277,7 +278,7 @@ class FieldClient(Client):
 
     @property
     def _since_us(self) -> int:
-        """When the oldest open call was sent. A read behind an unanswered write may run at that write's time."""
+        """When the oldest open call was sent. With a lease or one node, a read runs at an earlier write's time."""
         unanswered = (call.since_us for _kind, call, _guard in self._expected if call is not None)
         return next(unanswered, self._clock.now_us)
 
@@ -352,6 +353,9 @@ class FieldClient(Client):
             self.hashes.lost(self.name, call)
         elif isinstance(reply, NullArray) or (isinstance(reply, ErrorReply) and _is_refusal(reply)):
             self.hashes.answered(self.name, call, [])
+            if call.is_last and isinstance(reply, ErrorReply) and isinstance(reply.cause, NewerVersionNeeded):
+                # The cluster is still at the feature level that has no hashes at all.
+                self.hashes.check(call.record)
         else:
             replies = [reply] if kind == "single" else reply
             if not isinstance(replies, list):

@@ -38,6 +38,12 @@ def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeyp
     assert hashes.undecided == 0
 
 
+def test_a_run_ends_well_in_a_cluster_that_never_gets_hashes():
+    world = World(2, FIELDS._replace(faults=("transfer",), pause_us=2_000_000, first_level=1))
+    world.run(15.0)
+    assert hashes_of(world.clients).checked == 0
+
+
 @pytest.mark.tools
 def test_the_model_answers_what_redis_answers():
     random, numbers, state, asked = Random(1), count(), None, set()
