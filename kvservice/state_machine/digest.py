@@ -208,7 +208,7 @@ class StateDigests:
                 db = int(args[1])
             else:
                 with suppress(RedanError):
-                    named += [(db, key) for key in spec.keys_of(args)]
+                    named += [(db, key) for key in _keys_at_level_2(spec, args)]
         return named[:NAMED_KEYS_MAX]
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
@@ -228,6 +228,17 @@ class StateDigests:
         self.is_known = state is not None and state.formula == FORMULA
         if state is not None:
             self._high, self._low, self._rotation, self._read_index, self._read_second, _formula = state
+
+
+def _keys_at_level_2(spec: CommandSpec, args: Args) -> list[bytes]:
+    """Return the keys that the release of feature level 2 finds in a command, so that its digest equals ours.
+
+    It finds none in an XREADGROUP with CLAIM, also inside another command, because it cannot parse that option. So the
+    word is made unknown here too. A key may have that name, and gets it back.
+    """
+    hidden = [word + b"?" if len(word) == 5 and word.upper() == b"CLAIM" else word for word in args]
+    words = {id(new): old for new, old in zip(hidden, args, strict=True) if new is not old}
+    return [words.get(id(key), key) for key in spec.keys_of(hidden)]
 
 
 class Reading:
