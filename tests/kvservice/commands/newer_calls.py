@@ -6,14 +6,19 @@ Each of these modules defines:
     VALKEY    the same for what only Valkey 9.1 has; optional
     STORE     a maker of whole calls that give those something to work on
 
+A module may also define ``OPENING``, the lines with which its conversations begin, and ``NEEDS_DISTINCT_TIMES``, if
+they compare only when time passes after every command.
+
 The real servers run on a clock that starts at ``START_MS`` and moves only when a test says so. Times may therefore be
 short, and ids of streams may be left to the server.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 
 from tests.kvservice.commands.makers import Maker, either
 
@@ -23,10 +28,10 @@ FAMILIES = {
 }
 
 
-def gathered(*tables: str) -> dict[str, Maker]:
-    """Return one maker for each command in these tables of all families."""
+def gathered(*tables: str, families: Iterable[ModuleType] = FAMILIES.values()) -> dict[str, Maker]:
+    """Return one maker for each command in these tables of the families."""
     makers: dict[str, list[Maker]] = {}
-    for family in FAMILIES.values():
+    for family in families:
         for table in tables:
             for name, maker in getattr(family, table, {}).items():
                 makers.setdefault(name, []).append(maker)
