@@ -40,7 +40,8 @@ HOURS ?= 0.1
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
 FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
-	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py) \
+	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
+	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
 	tests/system/test_durability.py
 
 export PYTHON
@@ -254,7 +255,8 @@ nightly: test-all bench-tools ## Also all tests without compiled modules, long s
 	TEST_FAILOVERS=$(FAILOVERS) $(BIN)/python -m pytest -s tests/system/test_failovers.py
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(PYTEST) $(SIDE_BY_SIDE) --hypothesis-profile=new-examples --timeout=1800 \
-		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py
+		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py \
+		tests/kvservice/commands/newer
 
 .PHONY: core-coverage
 core-coverage: install ## Do the tests of the consensus core alone take every branch of it?
