@@ -41,7 +41,8 @@ def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeyp
 def test_a_run_ends_well_in_a_cluster_that_never_gets_hashes():
     world = World(2, FIELDS._replace(faults=("transfer",), pause_us=2_000_000, first_level=1))
     world.run(15.0)
-    assert hashes_of(world.clients).checked == 0
+    assert {host.cluster_level for host in world.hosts.values()} == {1}
+    assert hashes_of(world.clients).records == {}
 
 
 @pytest.mark.tools
