@@ -33,6 +33,8 @@ IN_FLIGHT_MAX: Final = 3
 """One batch is being applied, one is being written to disk, and one is on the network."""
 BATCH_COMMANDS: Final = 1000
 """About 20 ms of a node's time."""
+NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
+"""A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms."""
 NOT_UPGRADED: Final = (
     "its format is newer than Redis 7.2 (a stream, or a hash with field expiry); upgrade every member of the cluster "
     "and import it again"
@@ -67,6 +69,8 @@ class Loader:
             case Piece(is_newer=True) if not self._is_upgraded:
                 if part.is_first:
                     self._refuse(Refusal(part.database, part.key, NOT_UPGRADED))
+            case Keys(is_newer=True):
+                self._add_keys(part._replace(expanded_bytes=max(NEWER_BYTES_MIN, NEWER_WEIGHT * part.expanded_bytes)))
             case Keys():
                 self._add_keys(part)
             case Piece():

@@ -114,6 +114,7 @@ def test_a_file_without_a_checksum_is_read() -> None:
     ("start", "cause"),
     [
         (b"REDIS0009\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x01\x00", "ReJSON-RL"),
+        (b"REDIS0014\xf4\x01\x01\x00\x1c\x01k\x01\x00\x00\x03\x01x", "ARSET"),
     ],
 )
 def test_a_type_that_redan_lacks_is_skipped_and_named(start: bytes, cause: str) -> None:

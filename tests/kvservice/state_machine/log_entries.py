@@ -15,6 +15,7 @@ from kvservice.commands.internal.transactions import composed
 from kvservice.commands.internal.txn import VERSION
 from kvservice.commands.streams.ids import shown
 from kvservice.errors import RequestError
+from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
@@ -260,9 +261,13 @@ class Entries:
             "redan.hear.not": lambda: [b"REDAN.HEAR.NOT", LIVES[1]],
             "redan.needs.newer.version": lambda: raising(2),
             "redan.needs.newer.version.3": lambda: raising(3),
-            "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *limits, b"\x00\x01a\x02hi"],
+            "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *pick([
+                [*limits, b"\x00\x01a\x02hi"],
+                # With held deadlines: a hash in which one field has expired, and one has no deadline.
+                [b"3", *limits[1:], b"\x16\x06fields\x02\x05\x01a\x01v\x00\x01b\x01v"],
+            ])],
             "redan.import.piece": lambda: [b"REDAN.IMPORT.PIECE", b"13", *limits[1:], b"\x01\x02l2\x01\x01e"],
-            "redan.import.release": lambda: words("REDAN.IMPORT.RELEASE 0"),
+            "redan.import.release": lambda: [b"REDAN.IMPORT.RELEASE", b"%d" % pick([0, slot_of(b"fields")])],
             "redan.settings": lambda: [b"REDAN.SETTINGS", *pick([
                 [b"notify-keyspace-events", pick([b"", b"AKE"])], [b"set-max-listpack-entries", pick([b"", b"2"])],
             ])],
