@@ -14,6 +14,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.command_batches import CommandBatchRunner
@@ -26,7 +27,7 @@ from kvservice.errors import OutcomeUnknownError
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
 from kvservice.protocol.long_reply import LongReply
-from kvservice.protocol.reply import ErrorReply, Pending, Reply
+from kvservice.protocol.reply import ErrorReply, NullArray, Pending, Reply
 from kvservice.protocol.session import NO_LANE, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL, Mode, Specs, Timing
@@ -320,9 +321,10 @@ class Runner:
             self.on_write_answered(call)
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
-        for spec, args in zip(call.specs, call.commands, strict=True):
-            for one in spec.inside(args) if spec.inside is not None else ():
-                stats.ran_elsewhere(self.machine.table.spec_for(one), 1, latency_us)
+        for spec, args, reply in zip(call.specs, call.commands, replies, strict=True):
+            if spec.inside is not None and not isinstance(reply, (ErrorReply, NullArray)):
+                replies_inside = reply if type(args) is Whole and isinstance(reply, list) else []
+                self._count_inside(spec.inside(args), replies_inside, latency_us)
         if call.spec is not None:
             if call.spec is not ANSWERED:
                 stats.ran_elsewhere(call.spec, len(replies), latency_us)
@@ -344,6 +346,15 @@ class Runner:
                 # Only a successful write ends the doubt: one that the leader refused never reached its log.
                 session.is_in_doubt = False
         self.answer(call, replies)
+
+    def _count_inside(self, commands: list[Args], replies: list[Reply], latency_us: int) -> None:
+        """Count the commands of a transaction that another node ran, and the errors among the replies of an EXEC."""
+        specs = [*map(self.machine.table.spec_for, commands)]
+        for spec in specs:
+            self.stats.ran_elsewhere(spec, 1, latency_us)
+        for spec, reply in zip(specs, replies, strict=False):
+            if type(reply) is ErrorReply:
+                self.stats.failed(spec, reply.cause)
 
     def settle(self, session: Session) -> None:
         """Release a held session if it has nothing pending."""

@@ -9,7 +9,6 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.state_machine.tables.subscriptions import PATTERN
-from kvservice.state_machine.tables.watched_keys import WatchTable
 
 
 def last_command(session: Session, table: CommandTable) -> str:
@@ -21,7 +20,7 @@ def last_command(session: Session, table: CommandTable) -> str:
     return session.last_command or "NULL"
 
 
-def describe(session: Session, now_s: float, table: CommandTable, watches: WatchTable, running: Args) -> str:
+def describe(session: Session, now_s: float, table: CommandTable, running: Args, is_watch_broken: bool) -> str:
     """Return one line of CLIENT LIST; ``now_s`` is the loop's time, ``running`` the command that the session waits for.
 
     The memory fields show what the connection really uses. Redis keeps buffers of 16 KiB for each connection, so its
@@ -36,7 +35,7 @@ def describe(session: Session, now_s: float, table: CommandTable, watches: Watch
         ("P", bool(session.subscribed_names)),
         ("x", transaction is not None),
         ("b", session.held),
-        ("d", watches.is_broken(session.watch)),
+        ("d", is_watch_broken),
         ("U", session.is_unix),
         ("e", session.no_evict),
         ("T", session.no_touch),

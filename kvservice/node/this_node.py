@@ -108,7 +108,8 @@ class ThisNode:
 
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
-        return describe(session, monotonic(), self.table, self.machine.context.tables.of(WatchTable), running)
+        is_watch_broken = self.machine.context.tables.of(WatchTable).is_broken(session.watch, self.machine.databases)
+        return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def config_changed(self, fields: frozenset[str]) -> None:
         """Notify the listeners that some settings have changed."""

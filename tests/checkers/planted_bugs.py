@@ -80,3 +80,41 @@ def one_node_diverges() -> None:
     """The node n2 stores something else than the others, and says so in its replies."""
     if "n2" in sys.argv:
         _replace_commands(rpush=lambda run, context, args: run(context, [*args, args[-1]]))
+
+
+def tracking_remembers_one_key_of_a_command() -> None:
+    from kvservice.dispatch.clients.tracking import Tracking
+
+    add_reads = Tracking._add_reads
+    Tracking._add_reads = lambda self, session, spec, args: add_reads(
+        self, session, spec, args[:2] if spec.name in ("mget", "exists") else args
+    )
+
+
+def skip_lasts_for_two_replies() -> None:
+    from kvservice.gateway.connection import Connection
+
+    filtered = Connection._filter_by_reply_mode
+
+    def filter_once_more(self, replies):
+        was_skipping = self.reply_mode == "skip"
+        kept = filtered(self, replies)
+        self.skips_again = was_skipping and not getattr(self, "skips_again", False)
+        if self.skips_again:
+            self.reply_mode = "skip"
+        return kept
+
+    Connection._filter_by_reply_mode = filter_once_more
+
+
+def errors_are_not_counted() -> None:
+    from kvservice.observability.stats import Stats
+
+    count_error = Stats._count_error
+    Stats._count_error = lambda self, error: error.resp_prefix == "WRONGTYPE" or count_error(self, error)
+
+
+def acl_log_never_merges() -> None:
+    from kvservice.node.acl.log import Refused
+
+    Refused.is_like = lambda *_denial: False

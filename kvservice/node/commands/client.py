@@ -125,7 +125,8 @@ command.add(
 )  # fmt: skip
 def list_(call: ServerCall, args: Args) -> Reply:
     """Describes the open connections."""
-    sessions = call.node.sessions
+    # A connection that was killed stays among the sessions until its socket has been closed.
+    sessions = {its_id: session for its_id, session in call.node.sessions.items() if not session.is_closed}
     if len(args) == 2:
         return _lines(call, args, sessions.values())
     option = args[2].upper()

@@ -49,7 +49,8 @@ class KillFilter:
     def matches(self, session: Session, caller: Session, now_s: float) -> bool:
         """Return whether a session matches; ``now_s`` is the loop's time."""
         return not (
-            (self.spares_caller and session is caller)
+            session.is_closed
+            or (self.spares_caller and session is caller)
             or (self.id is not None and session.id != self.id)
             or (self.address is not None and session.address.encode() != self.address)
             or (self.local_address is not None and session.local_address.encode() != self.local_address)

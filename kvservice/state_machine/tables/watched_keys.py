@@ -72,9 +72,13 @@ class WatchTable:
         """Whether any watch is intact, so that key changes must be reported."""
         return bool(self._names)
 
-    def is_broken(self, name: bytes) -> bool:
-        """Return whether there is such a watch, and one of its keys was changed."""
-        return name in self._watches and self._watches[name].is_broken
+    def is_broken(self, name: bytes, databases: Sequence[Database]) -> bool:
+        """Return whether there is such a watch, and one of its keys was changed or has expired by the log's time."""
+        watch = self._watches.get(name)
+        if watch is None:
+            return False
+        existed = [(databases[index], key) for (index, key), was_there in watch.keys.items() if was_there]
+        return watch.is_broken or any(db.peek(key, db.clock.stamp_ms) is None for db, key in existed)
 
     def save_before(self, slot: int) -> None:
         """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""

@@ -16,6 +16,7 @@ from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
 from tests.harness.scripts import SESSIONS, possible, replies_to, scripts_in, server_of, steps_of
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
 from tests.kvservice.fake_node import Bench, Peer, texts
 
 QUEUED = "QUEUED"
@@ -285,3 +286,12 @@ def test_a_queue_is_seen_in_client_list(bench: Bench, peer: Peer) -> None:
     assert b" multi=2 " in line
     assert b" multi-mem=0 " not in line
     assert b" flags=x " in line
+
+
+def test_a_follower_counts_the_errors_inside_a_transaction_that_it_forwards() -> None:
+    cluster = cluster_led_by_n1()
+    follower = cluster.benches["n2"]
+    follower.send(follower.peer(), "MULTI", "APPEND k text", "INCR k", "EXEC")
+    cluster.settle()
+    assert follower.stats.errors == {"ERR": 1}
+    assert [spec.name for spec, counts in follower.stats.public_commands() if counts.failed] == ["incr"]

@@ -136,3 +136,13 @@ def test_noloop_does_not_hide_an_expiry_that_follows_an_own_read(bench: Bench) -
     expire_slice(bench.machine.databases, bench.node.now_ms, 100)
     bench.turn()
     assert peer.taken() == [invalidation("k")]
+
+
+def test_a_key_is_invalidated_when_a_write_finds_it_expired(bench: Bench) -> None:
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+    peer = tracking_client(bench)
+    bench.run(bench.peer(), "SET k 1 PX 10")
+    bench.run(peer, "GET k")
+    bench.node.now_ms += 20
+    assert bench.run(bench.peer(), "DEL k") == [0]
+    assert peer.taken() == [invalidation("k")]

@@ -137,7 +137,7 @@ def test_kill_spares_the_caller_unless_told_otherwise() -> None:
     caller, [other] = with_others("10.0.0.1:1")
     assert caller.say("CLIENT KILL TYPE normal SKIPME yes") == 1
     spared = caller.ends_session
-    assert caller.say("CLIENT KILL TYPE normal SKIPME no") == 2
+    assert caller.say("CLIENT KILL TYPE normal SKIPME no") == 1, "a connection is killed only once"
     assert (spared, caller.ends_session) == (False, True)
     assert other.is_closed
 
