@@ -54,10 +54,10 @@ def encoding(ctx: Context, args: Args) -> Reply:
 
 
 def _read(ctx: Context, key: bytes) -> Value | None:
-    """Return the value at a key or None, and count the hit or miss."""
+    """Return the value at a key or None, and count the hit or miss. As in Redis, there is no ``keymiss`` event."""
     value = ctx.db.get(key)
     if value is None:
-        ctx.missed(key)
+        ctx.misses += 1
     else:
         ctx.hits += 1
     return value
