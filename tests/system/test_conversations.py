@@ -40,7 +40,9 @@ def connection(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
     "path", sorted((*SCRIPTS.rglob("*.txt"), *SESSIONS.rglob("*.txt"))), ids=lambda path: path.stem
 )
 def test_a_node_follows_the_script(connection: Connection, path: Path) -> None:
-    steps = possible(steps_of(path.read_text()), TABLE)
+    # WAIT and WAITAOF count replicas, which the server that answered the script did not have.
+    steps = [step for step in steps_of(path.read_text()) if b"call('WAIT" not in b"".join(step.command)]
+    steps = possible(steps, TABLE)
     for step, reply in zip(steps, replies_to(steps, connection), strict=True):
         assert reply == step.expected, f"{path.name}:{step.line_number}"
 
