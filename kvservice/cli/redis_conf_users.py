@@ -41,7 +41,8 @@ def declared_users(lines: list[Directive], requirepass: str) -> DeclaredUsers:
                 if not overrides_password:
                     # The node adds requirepass itself. A stored copy would stay valid after CONFIG SET has changed it.
                     del user.passwords[digest]
-                    user.needs_no_password = not user.passwords
+                    # Beside other rules it is stored without nopass, so that a node without requirepass stays closed.
+                    user.needs_no_password = not user.passwords and user.is_unlimited and len(lines) == 1
             users[name] = user.stored_text()
         except BadRule as bad:
             raise line.refusal(str(bad)) from None

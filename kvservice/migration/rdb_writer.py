@@ -13,6 +13,7 @@ Leaves to the caller: writing ``header`` again at the end, because the version i
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from itertools import groupby
@@ -21,6 +22,7 @@ from typing import Any, Final
 
 from kvservice.commands.generic.dump import CRC_64, crc64
 from kvservice.commands.internal.held_deadlines import held_ranks, release_fields, released
+from kvservice.commands.scripting.shebang import library_name
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.migration.rdb_reader import Refusal
@@ -43,6 +45,8 @@ STREAM_LOSS: Final = (
     "exported without its idempotent ids, and with entries released by XNACK under a consumer without a name; "
     "--rdb with --for redis keeps both"
 )
+VALKEY_LIBRARY: Final = re.compile(rb"\bserver\s*\.\s*register_function\b")
+ONLY_FOR_VALKEY: Final = "exported, but Redis refuses the whole file until this library says `redis` for `server`"
 
 
 class Format(Enum):
@@ -102,6 +106,9 @@ class RdbWriter:
             if code == TABLE_FORMATS[Libraries].code:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1
+                if self._format is not Format.VALKEY and VALKEY_LIBRARY.search(record[0]):
+                    self.reported += 1
+                    self._report(Refusal(None, library_name(record[0]), ONLY_FOR_VALKEY))
         return self._take()
 
     def finish(self) -> bytes:

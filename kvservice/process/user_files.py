@@ -29,6 +29,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, users_of
 from kvservice.node.acl.rules import User
+from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import CommandTable
@@ -85,6 +86,8 @@ class UserFiles:
             users = read_users(replica.table, self._aclfile, takes_damaged=True)
         else:
             users = users_of(replica.table, replica.config.acl_users.split("\n"), "acl_users")
+            if users == {DEFAULT: DEFAULT_RULES} and not self._seen:
+                users = {}  # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file
         if users and fingerprint(users) != self._seen:
             self._at_start = users
             rights.expect(users)

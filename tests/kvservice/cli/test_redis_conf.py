@@ -7,16 +7,19 @@ from pathlib import Path
 
 import pytest
 import redis
+from msgspec import msgpack
 
 from kvservice.cli.program import run_command
 from kvservice.cli.redis_conf import load_redis_conf
 from kvservice.cli.redis_conf_syntax import RedisConf
+from kvservice.process.user_files import KEPT_NAME, Kept
 from kvservice.settings.config import MB, Config
 from kvservice.settings.sources import ConfigError
 from tests.harness.oracle import NEWER_SERVERS, VALKEY_9_1, Connection, Oracle, Server
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.resp2 import bulk_of, parts_of
 from tests.helm.charts import program
+from tests.security.doors import until
 
 DEBIAN = Path("/etc/redis/redis.conf")
 FILE = Path("redis.conf")
@@ -156,6 +159,24 @@ def test_the_default_user_of_config_rewrite_says_only_what_requirepass_says(tmp_
         with redis.Redis(*node.addresses["resp"], password="pw") as client:
             client.config_set("requirepass", "other")
         assert passwords_accepted(node, "pw", "other") == ["other"]
+
+
+def test_that_default_user_replaces_only_users_that_came_from_a_file(tmp_path: Path) -> None:
+    rewritten = "requirepass pw\nuser default on >pw ~* &* +@all\n"
+    assert "nopass" not in load(f"{rewritten}user app on >x")[0].acl_users
+    kept = tmp_path / "data" / KEPT_NAME
+    FILE.write_text("requirepass pw")
+    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node, redis.Redis(*node.addresses["resp"], password="pw") as it:
+        it.execute_command("ACL SETUSER made on >x")
+    for text, accepted in ((rewritten, ["made:x"]), (f"{rewritten}user app on >x", ["app:x"]), (rewritten, [])):
+        FILE.write_text(text)
+        with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+            with redis.Redis(*node.addresses["resp"], password="pw") as client:
+                client.execute_command("ACL SETUSER other")  # answered once the file's users are in the log
+            assert passwords_accepted(node, "made:x", "app:x") == accepted
+            # The node notes in the background that it has read users from a file.
+            if text != rewritten:
+                until(lambda: kept.exists() and msgpack.decode(kept.read_bytes(), type=Kept).seen)
 
 
 def test_users_are_taken_from_the_file_and_leave_with_their_line(tmp_path: Path) -> None:

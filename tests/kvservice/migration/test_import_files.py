@@ -292,6 +292,13 @@ def test_a_cluster_that_is_full_or_away_ends_the_import(node: Node, source: Serv
     assert (ended.code, node.endpoint in ended.said) == (1, True)
 
 
+def test_an_export_lists_a_library_that_only_valkey_loads(node: Node, tmp_path: Path) -> None:
+    node("FUNCTION LOAD", LIBRARY.replace("redis.", "server."))
+    ended = node.redan("export", "--rdb", tmp_path / "redis.rdb")
+    assert (ended.code, ended.listed.startswith('"shop": exported, but Redis refuses')) == (4, True), ended
+    assert node.redan("export", "--rdb", tmp_path / "valkey.rdb", "--for", "valkey")[:2] == (0, "")
+
+
 def test_an_export_overwrites_nothing_unasked(node: Node, tmp_path: Path) -> None:
     (tmp_path / "dump.rdb").write_text("mine")
     for name, cause in (("dump.rdb", "--force"), ("", "not a regular file"), ("no/dump.rdb", "not a directory")):

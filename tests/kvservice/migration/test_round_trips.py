@@ -58,7 +58,9 @@ def random_calls(seed: int, *, are_replayed: bool) -> Iterator[Call]:
                 call = call_of(chance.choice(usual if kind < 0.95 else generic), chance)
             # The index overflows in Redis, which then changes the first element. Redan refuses it.
             overflows = call[0].lower() == b"lset" and b"%d" % -(2**63) in call
-            if call[0].lower().decode() not in left_out and not overflows:
+            # Redis 8.8 replicates an ENTRIESREAD above the number of entries as it is, and lowers it. 7.2 keeps it.
+            is_lowered = are_replayed and b"ENTRIESREAD" in map(bytes.upper, call)
+            if call[0].lower().decode() not in left_out and not (overflows or is_lowered):
                 yield [b"%b:%d" % (word, episode) if word in KEYS[:-1] else word for word in lasting(call)]
 
 
