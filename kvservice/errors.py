@@ -16,9 +16,12 @@ Tree::
     │   ├── TransactionAborted  EXEC of a transaction that was discarded
     │   ├── LeaseNotFound       the lease has ended, or never existed
     │   ├── LeaseFull           the lease has the maximum number of keys or locks
+    │   ├── CrossSlot           with shards, the keys are in different slots
+    │   ├── PlanRefused         the plan of the shards cannot be changed in this way now
     │   └── ScriptMissing       no script with this digest
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
     │   ├── NotLeader           another node is the leader; the hint names it
+    │   ├── Moved               another shard owns the slot
     │   ├── NoLeader            an election is under way
     │   ├── Loading             the node is loading its data
     │   ├── ShuttingDown        the node is shutting down
@@ -209,6 +212,21 @@ class ScriptStopped(RequestError):
         return error
 
 
+class CrossSlot(RequestError):
+    """With shards, the keys of one command or transaction are in different slots."""
+
+    resp_prefix = "CROSSSLOT"
+    reason = "CROSS_SLOT"
+    default_text = "Keys in request don't hash to the same slot"
+
+
+class PlanRefused(RequestError):
+    """The shards are not in a state that allows this change of their plan."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "PLAN_REFUSED"
+
+
 class NotAppliedError(RedanError):
     """Nothing was done and nothing will happen later: a retry is safe."""
 
@@ -223,6 +241,19 @@ class NotLeader(NotAppliedError):
     resp_prefix = "MOVED"
     grpc_status = "FAILED_PRECONDITION"
     reason = "NOT_LEADER"
+
+
+class Moved(NotAppliedError):
+    """Another shard owns the slot. The state machine knows only the slot; the client's node finds out which shard."""
+
+    resp_prefix = "MOVED"
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "WRONG_SHARD"
+
+    @property
+    def slot(self) -> int:
+        """The slot, with which the text begins."""
+        return int(self.text.partition(" ")[0])
 
 
 class NoLeader(NotAppliedError):

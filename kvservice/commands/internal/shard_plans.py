@@ -1,0 +1,156 @@
+"""The internal commands that write the plan of a cluster with shards (state_machine/shard_plan).
+
+In the log of shard 0, where each answers the version of the plan:
+
+    REDAN.SHARD.PREPARE <cluster id> <peer address> …             turns the rules on, with one shard
+    REDAN.SHARD.UNPREPARE                                         turns them off, while there is only that shard
+    REDAN.SHARD.REGISTER <number> <cluster id> <peer address> …   adds a shard without slots, or updates its addresses
+    REDAN.SHARD.GOAL <goal version> <goal> <active number> …      replaces that version of the goal
+    REDAN.SHARD.DONE <goal version>                               records that it is reached, and retires leaving shards
+
+In the log of any other shard:
+
+    REDAN.SHARD.PLAN <own number> <plan>                          copies a later plan
+
+Guarantees: all can be repeated after an unknown outcome, except that GOAL then reports a changed plan.
+Leaves to the caller: proposing DONE only when every shard that may own slots has reported that it is at this goal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.errors import PlanRefused
+from kvservice.keyspace.slots import SLOTS
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
+from kvservice.state_machine.tables.shards import ShardTable
+
+PREPARE: Final = b"REDAN.SHARD.PREPARE"
+UNPREPARE: Final = b"REDAN.SHARD.UNPREPARE"
+REGISTER: Final = b"REDAN.SHARD.REGISTER"
+GOAL: Final = b"REDAN.SHARD.GOAL"
+DONE: Final = b"REDAN.SHARD.DONE"
+COPY: Final = b"REDAN.SHARD.PLAN"
+
+NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl shard prepare` first"
+
+command = CommandGroup()
+
+
+@command.internal(PREPARE, -2, "write", level=3)
+def _prepare(context: Context, args: Args) -> Reply:
+    table = context.tables.of(ShardTable)
+    if table.plan is not None:
+        return table.plan.version
+    home = Shard(HOME, args[1].decode(), _addresses(args[2:]), ShardState.ACTIVE)
+    # Starting at the log's time keeps the epochs above those from before an earlier UNPREPARE.
+    table.begin(HOME, Plan(1, (home,), bytes(SLOTS), 1, is_done=True), context.clock.stamp_ms)
+    return 1
+
+
+@command.internal(UNPREPARE, 1, "write", level=3)
+def _unprepare(context: Context, _args: Args) -> Reply:
+    table = context.tables.of(ShardTable)
+    if table.plan is not None:
+        plan = _plan_at_home(table)
+        if others := [shard.number for shard in plan.shards if shard.may_own and shard.number != HOME]:
+            raise PlanRefused(f"shard {others[0]} is in use; run `redan ctl shard remove {others[0]}` first")
+        table.take(ShardTable())
+    return 0
+
+
+@command.internal(REGISTER, -3, "write", level=3)
+def _register(context: Context, args: Args) -> Reply:
+    table = context.tables.of(ShardTable)
+    plan = _plan_at_home(table)
+    number, cluster_id = int(args[1]), args[2].decode()
+    if not 0 <= number < SHARDS_MAX:
+        raise PlanRefused(f"shards have the numbers 0 to {SHARDS_MAX - 1}, not {number}")
+    if twin := next((each for each in plan.shards if each.cluster_id == cluster_id and each.number != number), None):
+        raise PlanRefused(f"the cluster {cluster_id} is shard {twin.number}, and cannot become shard {number}")
+    known = plan.shard(number)
+    state = ShardState.REGISTERED
+    if known is not None and known.cluster_id == cluster_id:
+        state = known.state
+    elif known is not None and known.may_own:
+        raise PlanRefused(f"shard {number} is the cluster {known.cluster_id}, not {cluster_id}; use another number")
+    shard = Shard(number, cluster_id, _addresses(args[3:]), state)
+    if shard == known:
+        return plan.version
+    shards = sorted([shard, *(each for each in plan.shards if each is not known)], key=lambda each: each.number)
+    return _write(table, plan, shards=tuple(shards))
+
+
+@command.internal(GOAL, -4, "write", level=3)
+def _goal(context: Context, args: Args) -> Reply:
+    table = context.tables.of(ShardTable)
+    plan = _plan_at_home(table)
+    goal, active = bytes(args[2]), {int(number) for number in args[3:]}
+    if int(args[1]) != plan.goal_version:
+        raise PlanRefused("the plan has changed meanwhile; see `redan ctl shard list`")
+    if unknown := sorted(active - {shard.number for shard in plan.shards}):
+        raise PlanRefused(f"shard {unknown[0]} has not registered")
+    if len(goal) != SLOTS or not set(goal) <= active:
+        raise PlanRefused("the goal must give every slot to an active shard")
+    if goal[HOME_SLOT] != HOME:
+        raise PlanRefused(f"slot {HOME_SLOT} holds the keys of leases, and stays on shard {HOME}")
+    if goal == plan.goal and active == set(plan.active):
+        return plan.version
+    shards = tuple(replace(shard, state=_state_for(shard, active)) for shard in plan.shards)
+    return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
+
+
+@command.internal(DONE, 2, "write", level=3)
+def _done(context: Context, args: Args) -> Reply:
+    table = context.tables.of(ShardTable)
+    plan = _plan_at_home(table)
+    if plan.is_done or int(args[1]) != plan.goal_version:
+        return plan.version
+    shards = [replace(it, state=ShardState.RETIRED) if it.state is ShardState.LEAVING else it for it in plan.shards]
+    return _write(table, plan, shards=tuple(shards), is_done=True)
+
+
+@command.internal(COPY, 3, "write", level=3)
+def _copy(context: Context, args: Args) -> Reply:
+    table, number, plan = context.tables.of(ShardTable), int(args[1]), Plan.decode(args[2])
+    if number == HOME or (table.plan is not None and number != table.number):
+        raise PlanRefused(f"this data belongs to shard {table.number}, and cannot take a plan as shard {number}")
+    if table.plan is None:
+        if any(database.key_count for database in context.databases):
+            raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
+        table.begin(number, plan, 0)
+    elif plan.version > table.plan.version:
+        table.plan = plan
+        table.changed()
+    return plan.version
+
+
+def _plan_at_home(table: ShardTable) -> Plan:
+    if table.plan is None:
+        raise PlanRefused(NOT_PREPARED)
+    if table.number != HOME:
+        raise PlanRefused(f"only shard {HOME} changes the plan, and this is shard {table.number}")
+    return table.plan
+
+
+def _write(table: ShardTable, plan: Plan, **changes: Any) -> int:
+    table.plan = replace(plan, version=plan.version + 1, **changes)
+    table.changed()
+    return table.plan.version
+
+
+def _state_for(shard: Shard, active: set[int]) -> ShardState:
+    if shard.number in active:
+        return ShardState.ACTIVE
+    return ShardState.LEAVING if shard.may_own else shard.state
+
+
+def _addresses(words: Iterable[bytes]) -> tuple[str, ...]:
+    return tuple(sorted(word.decode() for word in words))

@@ -1,0 +1,1 @@
+"""Several Raft groups that divide the hash slots among them."""
