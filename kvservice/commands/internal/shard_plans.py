@@ -1,6 +1,6 @@
 """The internal commands that write the plan of a cluster with shards (state_machine/shard_plan).
 
-In the log of shard 0, where each answers the version of the plan:
+In the log of shard 0, where GOAL answers the version of the goal, and the others that of the plan:
 
     REDAN.SHARD.PREPARE <cluster id> <peer address> …             turns the rules on, with one shard
     REDAN.SHARD.UNPREPARE                                         turns them off, while there is only that shard
@@ -11,6 +11,8 @@ In the log of shard 0, where each answers the version of the plan:
 In the log of any other shard:
 
     REDAN.SHARD.PLAN <own number> <plan>                          copies a later plan
+
+REDAN.SHARD.READ is a read that answers a shard's plan, or null.
 
 Guarantees: all can be repeated after an unknown outcome, except that GOAL then reports a changed plan.
 Leaves to the caller: proposing DONE only when every shard that may own slots has reported that it is at this goal.
@@ -38,6 +40,7 @@ REGISTER: Final = b"REDAN.SHARD.REGISTER"
 GOAL: Final = b"REDAN.SHARD.GOAL"
 DONE: Final = b"REDAN.SHARD.DONE"
 COPY: Final = b"REDAN.SHARD.PLAN"
+READ: Final = b"REDAN.SHARD.READ"
 
 NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl shard prepare` first"
 
@@ -50,9 +53,10 @@ def _prepare(context: Context, args: Args) -> Reply:
     if table.plan is not None:
         return table.plan.version
     home = Shard(HOME, args[1].decode(), _addresses(args[2:]), ShardState.ACTIVE)
-    # Starting at the log's time keeps the epochs above those from before an earlier UNPREPARE.
-    table.begin(HOME, Plan(1, (home,), bytes(SLOTS), 1, is_done=True), context.clock.stamp_ms)
-    return 1
+    # Starting at the log's time keeps versions and epochs above those that a retired shard has from before UNPREPARE.
+    first = context.clock.stamp_ms
+    table.begin(HOME, Plan(first, (home,), bytes(SLOTS), first, is_done=True), first)
+    return first
 
 
 @command.internal(UNPREPARE, 1, "write", level=3)
@@ -102,7 +106,7 @@ def _goal(context: Context, args: Args) -> Reply:
     if goal[HOME_SLOT] != HOME:
         raise PlanRefused(f"slot {HOME_SLOT} holds the keys of leases, and stays on shard {HOME}")
     if goal == plan.goal and active == set(plan.active):
-        return plan.version
+        return plan.goal_version
     shards = tuple(replace(shard, state=_state_for(shard, active)) for shard in plan.shards)
     return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
 
@@ -130,6 +134,12 @@ def _copy(context: Context, args: Args) -> Reply:
         table.plan = plan
         table.changed()
     return plan.version
+
+
+@command.internal(READ, 1, "readonly", level=3)
+def _read(context: Context, _args: Args) -> Reply:
+    plan = context.tables.of(ShardTable).plan
+    return None if plan is None else plan.encode()
 
 
 def _plan_at_home(table: ShardTable) -> Plan:
