@@ -73,6 +73,7 @@ LAYERS = (
     "simulation",
     "health",
     "cluster",
+    "shards",
     "gateway",
     "snapshots",
     "dispatch",

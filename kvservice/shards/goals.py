@@ -2,7 +2,7 @@
 
 Guarantees: an even goal moves as few slots as possible, and takes them from the ends of ranges, so that the map which
 clients load stays short. No goal moves the slot of ``{home}``, or a pinned slot.
-Leaves to the caller: pinning the slots that are too large to move, and writing the goal (commands/internal/shard_plans).
+Leaves to the caller: pinning the slots that are too large to move, and writing the goal.
 """
 
 from __future__ import annotations

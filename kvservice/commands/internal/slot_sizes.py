@@ -1,0 +1,49 @@
+"""The internal read with which a plan finds out how much each slot holds.
+
+    REDAN.SHARD.SIZES <first slot>    answers the keys and the bytes of that slot and of some that follow, alternating
+
+Guarantees: a call measures at least one slot, and takes a few milliseconds at most. Expired keys count until they are
+removed.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.values import Value, cost_of, key_cost
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
+
+SIZES: Final = b"REDAN.SHARD.SIZES"
+KEYS_MAX: Final = 4_000
+SLOTS_MAX: Final = 2_048
+"""A call ends with the slot that reaches one of these limits: after about a millisecond."""
+MEASURED_KEYS_MAX: Final = 20_000
+"""The size of a slot with more keys is estimated from so many."""
+
+command = CommandGroup()
+
+
+@command.internal(SIZES, 2, "readonly", level=3)
+def _sizes(context: Context, args: Args) -> Reply:
+    first = int(args[1])
+    databases = [database for database in context.databases if database.key_count]
+    sizes: list[Reply] = []
+    keys_left = KEYS_MAX
+    for slot in range(first, min(first + SLOTS_MAX, SLOTS)):
+        filled = [values for database in databases if (values := database.values[slot])]
+        keys = sum(map(len, filled))
+        sizes += keys, sum(map(_bytes_of, filled))
+        if (keys_left := keys_left - keys) <= 0:
+            break
+    return sizes
+
+
+def _bytes_of(values: dict[bytes, Value]) -> int:
+    measured = min(len(values), MEASURED_KEYS_MAX)
+    size_bytes = sum(map(key_cost, islice(values, measured))) + sum(map(cost_of, islice(values.values(), measured)))
+    return size_bytes * len(values) // measured
