@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from enum import Enum, auto
 from math import inf
 from typing import Final, Protocol
 
@@ -23,6 +24,17 @@ SESSION_BYTES: Final = 5_300
 """The memory of an idle connection (session, parser and transport), measured with 3,000 of them."""
 NO_LANE: Final = 0
 """The ``lane`` of a session whose pending submissions no later one may join."""
+
+
+class Routing(Enum):
+    """What happens to a session's command if another shard owns its keys (shards/routing)."""
+
+    LOCAL = auto()
+    """It runs on this shard, which refuses it with Moved. For the node's own sessions, and those of other nodes."""
+    RELAYED = auto()
+    """It is sent to the owner. For the plain Redis port, gRPC and HTTP."""
+    REDIRECTED = auto()
+    """The client is told the owner. For the cluster port."""
 
 
 class Forbids(Protocol):
@@ -47,6 +59,7 @@ class Session:
     """Whether the client connected without a password before the node had caught up (node/acl/users)."""
     kind = "normal"
     """The client type for CLIENT LIST. ``internal`` is the node itself, ``remote`` a client of another node."""
+    routing = Routing.LOCAL
     sent_as: tuple[bytes, int] | None = None
     """For a remote client: the origin and id of the call being submitted, if the entry's origin header is to list it.
     """
