@@ -177,14 +177,15 @@ class Generator:
             line = " ".join(command)
             # The first client never blocks, so the conversation can go on. Nothing is pipelined behind a blocked one.
             may_wait = name != CLIENTS[0] and len(commands) == count - 1 and not is_wrapped
+            is_subscriber = "P" in flags[name] or any("SUBSCRIBE" in each[0] for each in commands)
             if not (
                 (may_block(command) and not may_wait)
                 or (line.startswith(NOT_QUEUED) and ("x" in flags[name] or ["MULTI"] in commands))
                 or (line.startswith(CHANGES_RECEIVER) and any(map(may_write, commands)))
                 or (line.startswith("ACL SETUSER") and command[2] in blocked_users)
-                or (
-                    line.startswith("AUTH") and ("P" in flags[name] or any("SUBSCRIBE" in each[0] for each in commands))
-                )
+                or (line.startswith("AUTH") and is_subscriber)
+                # Redis 7.2.11 can crash when a subscriber takes a channel from its own user.
+                or (line.startswith("ACL SETUSER") and is_subscriber)
                 or (line == "QUIT" and "replies" in self._topics)
                 # A needless invalidation while it waits could find the redirection broken.
                 or (line.startswith("XREAD BLOCK") and clients.get(name, {}).get("redir", "0") not in ("-1", "0"))

@@ -27,7 +27,8 @@ def words_of_call(spec: CommandSpec, args: Args, position: int) -> list[str]:
     """Return the flags of one key of a call; ``position`` is its index among the keys."""
     if spec.key_access_of is not None:
         return spec.key_access_of(args).split()
-    return spec.key_access[min(position, len(spec.key_access) - 1)].split()
+    # "incomplete" is about a key specification, not about a key.
+    return spec.key_access[min(position, len(spec.key_access) - 1)].removesuffix(" incomplete").split()
 
 
 def key_specifications(spec: CommandSpec) -> list[Reply]:

@@ -161,3 +161,9 @@ def test_an_operand_of_sort_is_not_taken_for_an_option():
     peer = logged_in(bench, "+@all ~l ~get")
     assert bench.run(peer, "SORT l STORE get", "SORT l BY get STORE get ALPHA") == [0, 0]
     assert "GET option of SORT denied" in texts(bench.run(peer, "SORT l STORE get GET *"))[0]
+
+
+def test_a_value_of_set_is_not_taken_for_the_option_get():
+    bench = Bench()
+    replies = bench.run(logged_in(bench, "+@all %W~w*"), "SET w1 get", "SET w1 1 GET")
+    assert texts(replies) == ["OK", "NOPERM No permissions to access a key"]
