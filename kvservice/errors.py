@@ -24,6 +24,7 @@ Tree::
     │   ├── Moved               another shard owns the slot
     │   ├── NoLeader            an election is under way
     │   ├── Loading             the node is loading its data
+    │   ├── ShardUnreachable    the shard that is needed cannot be reached, or has no plan
     │   ├── ShuttingDown        the node is shutting down
     │   ├── Overloaded          a bound on queued work is reached
     │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted
@@ -263,6 +264,15 @@ class NoLeader(NotAppliedError):
     grpc_status = "UNAVAILABLE"
     reason = "NO_LEADER"
     default_text = "The cluster has no leader"
+
+
+class ShardUnreachable(NotAppliedError):
+    """The shard that is needed cannot be reached, or does not know yet which slots it owns."""
+
+    resp_prefix = "CLUSTERDOWN"
+    grpc_status = "UNAVAILABLE"
+    reason = "SHARD_UNREACHABLE"
+    default_text = "A shard cannot be reached"
 
 
 class Loading(NotAppliedError):

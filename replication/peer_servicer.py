@@ -134,6 +134,8 @@ class PeerServicer:
         """Bytes and messages received from peers so far. Snapshots are counted by their receiver."""
         self.topics: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
         """The handlers of the Inspect RPC, by topic."""
+        self.serve_link: Callable[[RawContext], Awaitable[None]] | None = None
+        """Serves a stream from another shard, which has a greeting of its own (replication/shard_streams)."""
         self._attached: Attached | None = None
         self._inbound: dict[str, _Inbound] = {}
         self._incarnations: dict[str, int] = {}
@@ -169,6 +171,7 @@ class PeerServicer:
             "Exchange": grpc.stream_stream_rpc_method_handler(self._exchange),
             "TransferSnapshot": grpc.stream_stream_rpc_method_handler(self._transfer_snapshot),
             "Forward": grpc.stream_stream_rpc_method_handler(self._forward),
+            "Link": grpc.stream_stream_rpc_method_handler(self._link),
             "Introduce": grpc.unary_unary_rpc_method_handler(self._answer_introduce),
             "Join": grpc.unary_unary_rpc_method_handler(self._answer_join),
             "Inspect": grpc.unary_unary_rpc_method_handler(self._answer_inspect),
@@ -229,7 +232,7 @@ class PeerServicer:
             self._on_defect(error)
             raise
 
-    # -- TransferSnapshot and Forward ----------------------------------------------------------------------------------
+    # -- TransferSnapshot, Forward and Link ----------------------------------------------------------------------------
 
     async def _transfer_snapshot(self, _requests: object, context: RawContext) -> None:
         attached, raw = await self._begin_stream(context)
@@ -259,6 +262,12 @@ class PeerServicer:
             await attached.forward(_ServedForward(introduction, context))
         except RpcRefused as error:
             await context.abort(error.code, str(error))
+
+    async def _link(self, _requests: object, context: RawContext) -> None:
+        await self._begin_stream(context)
+        if self.serve_link is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"{self._identity.name} takes no links from shards")
+        await self.serve_link(context)
 
     # -- unary calls ---------------------------------------------------------------------------------------------------
 

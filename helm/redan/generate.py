@@ -28,6 +28,8 @@ OWNED = {
     "data_dir",
     "initial_cluster",
     "join",
+    "shard",
+    "home",
     "promote_learners",
     "requirepass",
     "protected_mode",

@@ -109,6 +109,8 @@ class RaftGroup:
         self._report = b""
         """What this node last reported of its health."""
         self.repairs: Repairs | None = None
+        self.shard_refusal: Callable[[], RedanError | None] = lambda: None
+        """Returns the error for clients while the node does not know which slots it owns (kvservice/shards)."""
         self._promotion: Promotion | None = None
         self._transfers: RepairTransfers | None = None
         self._reader: ThreadedReader | None = None
@@ -124,7 +126,7 @@ class RaftGroup:
             replica,
             spawn=self._spawn,
             on_failed=on_failed,
-            other_refusal=lambda: self._removal.refusal,
+            other_refusal=lambda: self._removal.refusal or self.shard_refusal(),
             crash_point=crash_point,
         )
         self._levels = Levels(replica, self._level_announced_by)
@@ -259,6 +261,8 @@ class RaftGroup:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
+        if self.shard_refusal() is not None:
+            reasons.append("no plan for this shard")
         if not reasons and self._promotion is not None and self._promotion.is_awaited:
             reasons.append(AWAITING_PROMOTION)
         return reasons

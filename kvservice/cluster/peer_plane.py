@@ -44,6 +44,7 @@ from replication.peer_secret import ClusterSecret
 from replication.peer_server import PeerServer
 from replication.peer_servicer import Attached, ForwardStream, PeerServicer, RpcRefused
 from replication.peers import PeerEvent, Peers
+from replication.shard_streams import ShardStreams
 from replication.snapshot_receiver import SnapshotReceiver
 from replication.snapshot_stream import SnapshotSender
 from replication.wire import StateDigest
@@ -126,6 +127,8 @@ class PeerPlane:
             on_refused=self._log_refusal,
             secret=secret,
         )
+        self.shard_streams = ShardStreams(self.dialer)
+        self.servicer.serve_link = self.shard_streams.serve
         self._server = PeerServer(str(config.peer_addr.first), self.servicer, options, tls)
         sender = SnapshotSender(
             snapshots,
@@ -214,6 +217,7 @@ class PeerPlane:
 
     async def stop(self) -> None:
         """End links, streams and the server; may be called without a start."""
+        await self.shard_streams.stop()
         await self.peers.stop()
         await self._server.stop()
         receivers = self._receiver, self._repair_receiver

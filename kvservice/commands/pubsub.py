@@ -53,6 +53,8 @@ def publish(ctx: Context, args: Args) -> Reply:
     """Sends a message to a channel."""
     table, channel = ctx.tables.of(Subscriptions), args[1]
     ctx.publish(CHANNEL, channel, args[2])
+    if ctx.on_published is not None:
+        ctx.on_published(channel, args[2])
     count = table.totals.get(CHANNEL + channel, 0)
     return count + sum([clients for _pattern, clients in table.patterns.matching(channel)])
 

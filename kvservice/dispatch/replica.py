@@ -115,6 +115,7 @@ class Replica:
 
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
         self.this_node.on_config_changed.append(self._config_changed)
+        self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         rights = self.this_node.rights
         router.acl_revision = lambda: rights.revision
         self.blocked = BlockedClients(runner, status, ids, timers, client, rights, router.move_time)

@@ -15,11 +15,13 @@ from secrets import token_hex
 from time import monotonic, time
 
 from kvservice.errors import Loading, ShuttingDown
+from kvservice.keyspace.slots import SLOTS
 from kvservice.node.acl.users import Rights
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
+from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
@@ -29,6 +31,7 @@ from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.settings.redis_names import REDIS_SETTINGS, change_redis_settings
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
@@ -91,6 +94,12 @@ class ThisNode:
         """Called with the names of the settings that have changed."""
         self.cluster_settings = machine.context.tables.of(ClusterSettings)
         self.cluster_settings.on_change = self._follow_cluster
+        self._shard_table = machine.context.tables.of(ShardTable)
+        self.shard_map = ShardMap(self._shard_table, self._shard_report)
+        self.ask_shard: Callable[[int, int, list[Args], Callable[[list[Reply]], None]], None]
+        """Submits internal commands to a shard, by its number and a database (shards/calls)."""
+        self.change_shared: Callable[[Args, Callable[[list[Reply]], None]], None]
+        """Submits an internal command that changes the users or the cluster-wide settings (shards/shared_state)."""
         self._own_settings: dict[str, str] = {}
         """This node's own values of the settings that the cluster overrides, by their Redis names."""
 
@@ -110,6 +119,25 @@ class ThisNode:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
         is_watch_broken = self.machine.context.tables.of(WatchTable).is_broken(session.watch, self.machine.databases)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
+
+    def _shard_report(self) -> Report:
+        table, plan, consensus = self._shard_table, self._shard_table.plan, self.consensus
+        return Report(
+            table.number,
+            self.group.cluster_id,
+            plan_version=0 if plan is None else plan.version,
+            goal_version=0 if plan is None else plan.goal_version,
+            is_at_goal=table.is_at_goal,
+            slots=SLOTS if table.owned is None else table.owned.count(1),
+            members=tuple(self.group.members()),
+            leader=consensus.leader_id or "",
+            term=consensus.term,
+            keys=sum(database.key_count for database in self.machine.databases),
+            used_bytes=self.machine.memory.used_bytes,
+            maxmemory=self.config.maxmemory,
+            waiting=self.shard_map.waiting,
+            outbox_seconds=self.shard_map.outbox_seconds,
+        )
 
     def config_changed(self, fields: frozenset[str]) -> None:
         """Notify the listeners that some settings have changed."""

@@ -163,6 +163,12 @@ class Event(StrEnum):
         "peer_refused",
         "A caller on the peer port had the wrong cluster id, name or secret. Check whether it is one of your nodes.",
     )
+    SHARD_CONNECTED = "shard_connected", "The link to a node of another shard is open."
+    SHARD_UNREACHABLE = (
+        "shard_unreachable",
+        "Several attempts to reach another shard have failed or were refused; `text` says why. They go on.",
+    )
+    SHARD_PLAN_REFUSED = "shard_plan_refused", "This shard could not copy the plan, or update its addresses in it."
     LEASE_NOT_HONOURED = (
         "lease_not_honoured",
         "Reads use ReadIndex instead of a lease, because this peer's `read_mode` or `election_timeout_ms` differs.",

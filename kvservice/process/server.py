@@ -56,6 +56,7 @@ from kvservice.process.value_limit import ValueLimit
 from kvservice.protocol.table import CommandSpec
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
+from kvservice.shards.shards import Shards
 from kvservice.state_machine.machine import Machine
 from persistence.compiled import implementation
 from persistence.data_dir import DataDir
@@ -171,6 +172,7 @@ class Server:
         self.planes.registry.register(VitalsMetrics(vitals))
         self.stats.loop_counts = LoopMeter(loop).read
         self.stats.peer_traffic = self.peers.traffic
+        crash_point = _crash_point()
         self.group = RaftGroup(
             config,
             directory,
@@ -180,9 +182,12 @@ class Server:
             self.peers,
             loop,
             wall_clock_ms=_wall_clock_ms,
-            crash_point=_crash_point(),
+            crash_point=crash_point,
             on_failed=self._disk_failed,
         )
+        self.shards = Shards(self.replica, self.peers.shard_streams, crash_point)
+        self.peers.shard_streams.accept = self.shards.links.accept
+        self.group.shard_refusal = lambda: self.shards.refusal
         vitals.repairs = lambda: self.group.repairs if self.is_started else None
         self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready())
 
@@ -226,6 +231,7 @@ class Server:
         """Close all servers, including those that never started."""
         self.user_files.stop()
         self.lag.stop()
+        self.shards.stop()
         self.group.stop()
         await self.listener.stop()
         await self.peers.stop()
@@ -261,6 +267,7 @@ class Server:
         self.housekeeping.late = self.lag.note
         self.lag.stop()
         self.housekeeping.start()
+        self.shards.start()
         self.is_started = True
         # Do not wait for a leader: `systemctl start` would hang until a majority runs.
         systemd.notify("READY=1")

@@ -172,8 +172,8 @@ class UserFiles:
         if (level := self._replica.machine.level) < NEWEST_LEVEL:
             await asyncio.to_thread(_check_level, self._replica.table, users, level)
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
-        self._replica.client.ask(
-            0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait
+        self._replica.this_node.change_shared(
+            [USERS, when, *(word for user in users.items() for word in user)], answer.put_nowait
         )
         [revision] = await answer.get()
         if isinstance(revision, ErrorReply):

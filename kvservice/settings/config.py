@@ -197,6 +197,14 @@ class Config(BaseModel):
         (), "Peer addresses of members of a running cluster for this node to join, as host:port,…. Used only when the "
         "data directory is empty or damaged.",
     )  # fmt: skip
+    shard: Whole = _cluster(
+        0, "Number of the shard that this node's cluster is (experimental). A cluster without shards is shard 0.",
+        ge=0, le=31,
+    )  # fmt: skip
+    home: Addresses = _cluster(
+        (), "Peer addresses of members of shard 0, as host:port,…. Every other shard needs them, to register and to "
+        "get the plan.",
+    )  # fmt: skip
     promote_learners: Switch = _cluster(
         False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
         "ready until then. A single voter waits for two such learners.",
@@ -448,6 +456,12 @@ class Config(BaseModel):
         if self.join and self.peer_addr.host in ANY_HOSTS and self.advertise_peer_addr is None:
             raise ValueError(
                 f"join: the members would be told that this node is at {self.peer_addr}; set advertise_peer_addr"
+            )
+        if self.shard and not self.home:
+            raise ValueError(f"shard {self.shard} needs home, the peer addresses of shard 0")
+        if self.shard and self.peer_addr.host in ANY_HOSTS and self.advertise_peer_addr is None and not names:
+            raise ValueError(
+                f"shard: the other shards would be told that this node is at {self.peer_addr}; set advertise_peer_addr"
             )
         if self.peer_alias_domain and not self.peer_domain:
             raise ValueError("peer_alias_domain needs an advertise_peer_addr of the form HOST.DOMAIN:PORT")

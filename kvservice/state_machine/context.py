@@ -51,6 +51,7 @@ class Context:
         "on_event",
         "on_long",
         "on_miss",
+        "on_published",
         "once",
         "publish",
         "replies",
@@ -91,6 +92,8 @@ class Context:
         """Takes a keyspace notification for ``db``: class (keyspace/events), event and key. None without listeners."""
         self.publish: Callable[[bytes, bytes, bytes], None] = _drop_message
         """Sends a message to this node's own subscribers: kind (tables/subscriptions), channel and message."""
+        self.on_published: Callable[[bytes, bytes], None] | None = None
+        """Takes the channel and message of a PUBLISH, for other shards. None without shards."""
         self.hits = 0
         """Successful key look-ups of read commands since the last CONFIG RESETSTAT (local, not part of the state)."""
         self.misses = 0

@@ -198,6 +198,7 @@ class FakeService:
         self.waits: list[tuple[int, Callable[[int, bool], Reply], Callable[[Reply], bool]]] = []
         self.paused: tuple[int, bool] | None = None
         self.asked: list[list[Args]] = []
+        node.change_shared = lambda command, answered: self.ask(0, [command], answered)
         self.timers: list[tuple[float, Callable[[], None]]] = []
 
     def pause(self, until_ms: int, writes_only: bool) -> None:

@@ -10,12 +10,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.keyspace.events import NOTIFY
+from kvservice.commands.internal.shared_state import change_settings, check_is_home, note_change
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.tables.cluster_settings import ClusterSettings
-from kvservice.state_machine.tables.notifications import NotificationTable
 
 CHANGE: Final = b"REDAN.SETTINGS"
 
@@ -24,9 +22,7 @@ command = CommandGroup()
 
 @command.internal(CHANGE, -3, "write", level=2)
 def _change(context: Context, args: Args) -> Reply:
-    settings, listening = context.tables.of(ClusterSettings), context.tables.of(NotificationTable)
-    settings.change(args[1:])
-    letters = settings.values.get(NOTIFY, "")
-    if letters != listening.letters:
-        listening.notify(letters, context.clock.stamp_ms)
+    check_is_home(context)
+    change_settings(context, args[1:])
+    note_change(context)
     return OK

@@ -10,7 +10,9 @@ In the log of shard 0, where GOAL answers the version of the goal, and the other
 
 In the log of any other shard:
 
-    REDAN.SHARD.PLAN <own number> <plan>                          copies a later plan
+    REDAN.SHARD.PLAN <own number> <plan> [<shared state>]         copies a later plan, with its users and settings
+
+REDAN.SHARD.VERSION reads the version of the plan, or 0.
 
 REDAN.SHARD.READ is a read that answers a shard's plan, or null.
 
@@ -26,12 +28,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.internal.shared_state import copy_shared, encode_shared
 from kvservice.errors import PlanRefused
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
+from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 
 PREPARE: Final = b"REDAN.SHARD.PREPARE"
@@ -40,6 +44,7 @@ REGISTER: Final = b"REDAN.SHARD.REGISTER"
 GOAL: Final = b"REDAN.SHARD.GOAL"
 DONE: Final = b"REDAN.SHARD.DONE"
 COPY: Final = b"REDAN.SHARD.PLAN"
+VERSION: Final = b"REDAN.SHARD.VERSION"
 READ: Final = b"REDAN.SHARD.READ"
 
 NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl shard prepare` first"
@@ -121,16 +126,34 @@ def _done(context: Context, args: Args) -> Reply:
     return _write(table, plan, shards=tuple(shards), is_done=True)
 
 
-@command.internal(COPY, 3, "write", level=3)
+@command.internal(VERSION, 1, "readonly", level=3)
+def _version(context: Context, _args: Args) -> Reply:
+    plan = context.tables.of(ShardTable).plan
+    return 0 if plan is None else plan.version
+
+
+def copy_of(tables: StateTables) -> tuple[bytes, bytes]:
+    """Return the plan and the shared state of shard 0, as COPY takes them."""
+    plan = tables.of(ShardTable).plan
+    assert plan is not None, "only a shard with a plan has links"
+    return plan.encode(), encode_shared(tables)
+
+
+# A new shard refuses all other commands until this one has run, hence "loading".
+@command.internal(COPY, -3, "write loading", level=3)
 def _copy(context: Context, args: Args) -> Reply:
     table, number, plan = context.tables.of(ShardTable), int(args[1]), Plan.decode(args[2])
     if number == HOME or (table.plan is not None and number != table.number):
         raise PlanRefused(f"this data belongs to shard {table.number}, and cannot take a plan as shard {number}")
+    if table.plan is None and any(database.key_count for database in context.databases):
+        raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
+    if table.plan is not None and plan.version <= table.plan.version:
+        return plan.version
+    if len(args) > 3:
+        copy_shared(context, args[3])
     if table.plan is None:
-        if any(database.key_count for database in context.databases):
-            raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
         table.begin(number, plan, 0)
-    elif plan.version > table.plan.version:
+    else:
         table.plan = plan
         table.changed()
     return plan.version

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.internal.shared_state import check_is_home, note_change
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -28,13 +29,19 @@ command = CommandGroup()
 
 @command.internal(USER, 4, "write", level=2)
 def _user(context: Context, args: Args) -> Reply:
-    return int(context.tables.of(UserTable).replace(*map(bytes, args[1:])))
+    check_is_home(context)
+    is_changed = context.tables.of(UserTable).replace(*map(bytes, args[1:]))
+    if is_changed:
+        note_change(context)
+    return int(is_changed)
 
 
 @command.internal(USERS, -2, "write", level=2)
 def _users(context: Context, args: Args) -> Reply:
+    check_is_home(context)
     table = context.tables.of(UserTable)
     rules = dict(zip(map(bytes, args[2::2]), map(bytes, args[3::2]), strict=False))
     if args[1] == ALWAYS or fingerprint(rules) != table.loaded:
         table.replace_all(rules)
+        note_change(context)
     return table.revision

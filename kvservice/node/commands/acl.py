@@ -106,7 +106,7 @@ class Change:
                 raise RequestError(f"Error in ACL SETUSER: {bad}") from None
         self._is_applied, self._version = before == self._wanted, rights.version
         rights.on_revision[self._rules_changed] = None
-        self._call.service.ask(0, [[USER, self._name, before, self._wanted]], self._answered)
+        self._call.node.change_shared([USER, self._name, before, self._wanted], self._answered)
         return self.pending
 
     def _answered(self, replies: list[Reply]) -> None:

@@ -313,5 +313,5 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             pending.resolve(wanted.change_node())
 
-    call.service.ask(0, [[CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))]], answered)
+    call.node.change_shared([CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))], answered)
     return pending

@@ -71,6 +71,7 @@ from kvservice.node.commands import (
     memory,
     sentinel,
     server,
+    shard_status,
     slowlog,
     subscribing,
 )
@@ -86,7 +87,7 @@ DATA_MODULES: Final = (
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
-    sentinel, node_transactions, subscribing, lock_waits,
+    sentinel, node_transactions, subscribing, lock_waits, shard_status,
 )  # fmt: skip
 # blocked_clients wraps the commands of blocked_request_ids, so it must come later.
 INTERNAL_MODULES: Final = (

@@ -65,6 +65,11 @@ class RaftServiceStub:
                 request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.SerializeToString,
                 response_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.FromString,
                 _registered_method=True)
+        self.Link = channel.stream_stream(
+                '/redan.raft.v1.RaftService/Link',
+                request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.LinkRequest.SerializeToString,
+                response_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.LinkResponse.FromString,
+                _registered_method=True)
         self.Challenge = channel.unary_unary(
                 '/redan.raft.v1.RaftService/Challenge',
                 request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.ChallengeRequest.SerializeToString,
@@ -122,6 +127,14 @@ class RaftServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Link(self, request_iterator, context):
+        """Carries the messages between this node and a node of another shard (kvservice/shards/link.py). The first request and
+        the first response are empty.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Challenge(self, request, context):
         """Begins the proof of the cluster secret. Where nodes have one, every other call carries in its metadata the number
         that this answered (redan-nonce-bin) and a proof (redan-proof-bin), and its answer begins with a proof of the other
@@ -163,6 +176,11 @@ def add_RaftServiceServicer_to_server(servicer, server):
                     servicer.Inspect,
                     request_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.FromString,
                     response_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.SerializeToString,
+            ),
+            'Link': grpc.stream_stream_rpc_method_handler(
+                    servicer.Link,
+                    request_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.LinkRequest.FromString,
+                    response_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.LinkResponse.SerializeToString,
             ),
             'Challenge': grpc.unary_unary_rpc_method_handler(
                     servicer.Challenge,
@@ -333,6 +351,33 @@ class RaftService:
             '/redan.raft.v1.RaftService/Inspect',
             redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.SerializeToString,
             redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Link(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/redan.raft.v1.RaftService/Link',
+            redan_dot_raft_dot_v1_dot_raft__pb2.LinkRequest.SerializeToString,
+            redan_dot_raft_dot_v1_dot_raft__pb2.LinkResponse.FromString,
             options,
             channel_credentials,
             insecure,

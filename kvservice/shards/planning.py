@@ -1,0 +1,116 @@
+"""Keeps the plan and the shards in step: copies it, updates a shard's addresses in it, and records that it is done.
+
+Every node of shard 0 sends the plan to the nodes that have dialed it. The leader of any other shard copies it into its
+own log.
+
+Guarantees: the plan is done only when every shard that may own slots has reported that it is at this very goal. A
+report may be old, but a shard that has a slot under a goal keeps it for as long as that goal stands.
+Leaves to the caller: calling ``check`` ten times a second, and after the table has changed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import msgpack
+
+from kvservice.commands.internal.shard_plans import COPY, DONE, REGISTER, copy_of
+from kvservice.dispatch.replica import Replica
+from kvservice.errors import PlanRefused
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import Args
+from kvservice.shards.calls import Calls
+from kvservice.shards.link import PLAN, Link
+from kvservice.shards.links import Links
+from kvservice.state_machine.shard_plan import HOME, Plan
+
+RETRY_SECONDS: Final = 0.5
+
+_decode_copy = msgpack.Decoder(tuple[bytes, bytes]).decode
+
+log = Log("shards")
+
+
+class Planning:
+    """The duties of one node towards the plan."""
+
+    def __init__(self, replica: Replica, links: Links, calls: Calls) -> None:
+        self._replica = replica
+        self._links = links
+        self._calls = calls
+        self._map = replica.this_node.shard_map
+        self._number = replica.config.shard
+        self._sent_version = 0
+        self._newest: tuple[int, Args] | None = None
+        """The version of the newest plan that shard 0 has sent, and the command that copies it."""
+        self._in_flight: set[bytes] = set()
+        """The names of the commands that were sent and not answered, or that failed a moment ago."""
+        self._logged = ""
+        links.on_opened.append(self._opened)
+        links.on(PLAN, self._received)
+
+    def check(self) -> None:
+        """Do what is due."""
+        plan, is_leader = self._map.plan, self._replica.node.is_leader
+        if self._number == HOME and plan is not None and plan.version != self._sent_version:
+            self._sent_version = plan.version
+            for link in self._links.inbound:
+                self._opened(link)
+        if not is_leader:
+            return
+        if self._newest is not None and (plan is None or plan.version < self._newest[0]):
+            self._ask(self._number, self._newest[1])
+        if plan is None:
+            return
+        self._update_addresses(plan)
+        if self._number == HOME and not plan.is_done and self._is_reached(plan):
+            self._ask(HOME, [DONE, b"%d" % plan.goal_version])
+
+    def _opened(self, link: Link) -> None:
+        if link.is_inbound and self._number == HOME:
+            link.send(PLAN, msgpack.encode(copy_of(self._replica.machine.tables)))
+
+    def _received(self, link: Link, payload: bytes) -> None:
+        encoded, shared = _decode_copy(payload)
+        plan = Plan.decode(encoded)
+        own = plan.shard(self._number)
+        if link.shard != HOME or own is None or own.cluster_id != self._replica.this_node.group.cluster_id:
+            raise ValueError("the plan is not from shard 0, or does not have this shard")
+        if self._newest is None or plan.version > self._newest[0]:
+            self._newest = plan.version, [COPY, b"%d" % self._number, encoded, shared]
+            self.check()
+
+    def _update_addresses(self, plan: Plan) -> None:
+        own, addresses = plan.shard(self._number), self._links.own_addresses()
+        cluster_id = self._replica.this_node.group.cluster_id
+        is_outdated = own is not None and own.cluster_id == cluster_id and addresses not in ((), own.peer_addresses)
+        if is_outdated and self._map.is_reachable(HOME) and self._links.is_serving:
+            self._ask(HOME, [REGISTER, b"%d" % self._number, *map(str.encode, (cluster_id, *addresses))])
+
+    def _is_reached(self, plan: Plan) -> bool:
+        for shard in plan.shards:
+            report = self._map.report_of(shard.number)
+            is_there = report is not None and report.is_at_goal and report.goal_version == plan.goal_version
+            if shard.may_own and not is_there:
+                return False
+        return True
+
+    def _ask(self, shard: int, command: Args) -> None:
+        name = command[0]
+
+        def answered(replies: list[Reply]) -> None:
+            [reply] = replies
+            cause = reply.cause if isinstance(reply, ErrorReply) else None
+            if isinstance(cause, PlanRefused) and cause.text != self._logged:
+                self._logged = cause.text
+                log.warning(Event.SHARD_PLAN_REFUSED, text=cause.text)
+            # New addresses show in this node's plan only when that has come back, and would be sent again until then.
+            if cause is not None or name == REGISTER:
+                self._replica.timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(name))
+            else:
+                self._in_flight.discard(name)
+
+        if name not in self._in_flight:
+            self._in_flight.add(name)
+            self._calls.ask(shard, 0, [command], answered)

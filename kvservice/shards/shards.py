@@ -1,0 +1,115 @@
+"""Builds the parts that a node needs in a cluster with shards, for the server and for the simulator.
+
+Guarantees: shard 0 sets no timer and opens no stream until it has a plan. Any other shard refuses data commands until
+it has one, and so does a node whose setting ``shard`` is not the number in its data.
+Leaves to the caller: calling ``start`` once the log is replayed, and passing inbound streams to ``links.accept``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvservice.dispatch.replica import Replica
+from kvservice.errors import RedanError, ShardUnreachable
+from kvservice.shards.calls import Calls
+from kvservice.shards.links import Links
+from kvservice.shards.planning import Planning
+from kvservice.shards.publishing import Publishing
+from kvservice.shards.reports import Reports
+from kvservice.shards.shared_state import SharedState
+from kvservice.shards.transport import Transport
+from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.tables.shards import ShardTable
+from replication.node import no_crash
+from replication.ports import CrashPoint
+
+TICK_SECONDS: Final = 0.1
+
+
+class Shards:
+    """This node's part in a cluster with shards."""
+
+    def __init__(self, replica: Replica, transport: Transport, crash_point: CrashPoint = no_crash) -> None:
+        self._replica = replica
+        self._table = replica.machine.tables.of(ShardTable)
+        self.each_tick: list[Callable[[], None]] = []
+        """Called ten times a second while there is a plan."""
+        self.links = links = Links(replica, transport)
+        self.calls = Calls(replica, links)
+        self._reports = Reports(replica, links)
+        self._planning = Planning(replica, links, self.calls)
+        Publishing(replica, links)
+        replica.this_node.ask_shard = self.calls.ask
+        replica.this_node.change_shared = SharedState(replica, self.calls).change
+        self._followed: Plan | None = None
+        self._is_ticking = self._is_update_due = False
+        number = replica.config.shard
+        self._no_plan = ShardUnreachable(f"shard {number} has no plan yet; it waits for shard {HOME}")
+        self._wrong_data = ShardUnreachable(f"the node was started as shard {number}, but has the data of another")
+        self._table.on_change.append(self._table_changed)
+
+    @property
+    def refusal(self) -> RedanError | None:
+        """The error that data commands get because this node does not know which slots it owns; normally None."""
+        number = self._replica.config.shard
+        if self._table.plan is None:
+            return None if number == HOME else self._no_plan
+        return None if number == self._table.number else self._wrong_data
+
+    def start(self) -> None:
+        """Begin to take part."""
+        self.links.is_running = True
+        self._update_refusal()
+        if self._is_needed:
+            self.links.follow_plan()
+            self._update()
+
+    def stop(self) -> None:
+        """Close all links, and end the ticks."""
+        self.links.stop()
+
+    @property
+    def _is_needed(self) -> bool:
+        return self._table.plan is not None or self._replica.config.shard != HOME
+
+    def _table_changed(self) -> None:
+        if not self.links.is_running:
+            return
+        self._update_refusal()
+        # The rest sends commands, which must wait until the entry is applied.
+        if (self._is_needed or self._followed is not None) and not self._is_update_due:
+            self._is_update_due = True
+            self._replica.timers.soon(self._update)
+
+    def _update_refusal(self) -> None:
+        status = self._replica.status
+        if status.refusal in (None, self._no_plan, self._wrong_data):
+            status.refusal = self.refusal
+
+    def _update(self) -> None:
+        self._is_update_due = False
+        if self.links.is_running and self.refusal is self._wrong_data:
+            self.links.stop()
+        if not self.links.is_running:
+            return
+        if self._table.plan != self._followed:
+            self._followed = self._table.plan
+            self.links.follow_plan()
+        self._reports.send_news()
+        self._planning.check()
+        if self._is_needed and not self._is_ticking:
+            self._is_ticking = True
+            self._replica.timers.after(TICK_SECONDS, self._tick)
+
+    def _tick(self) -> None:
+        self._is_ticking = self.links.is_running and self._is_needed
+        if not self._is_ticking:
+            return
+        self._replica.timers.after(TICK_SECONDS, self._tick)
+        self._update_refusal()
+        self.links.tick()
+        self._reports.tick()
+        self._planning.check()
+        for act in self.each_tick if self._table.plan is not None else ():
+            act()

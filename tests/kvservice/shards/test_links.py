@@ -1,0 +1,207 @@
+"""Shards register, copy the plan, reach only whom their plan names, and share users, settings and messages."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec import msgpack
+
+from kvservice.commands.internal.settings import CHANGE
+from kvservice.commands.internal.shard_plans import UNPREPARE
+from kvservice.errors import OutcomeUnknownError, ShardUnreachable
+from kvservice.keyspace.slots import SLOTS
+from kvservice.protocol.reply import OK
+from kvservice.shards.link import CLAIMS, PUBLISHED
+from kvservice.state_machine.shard_plan import ShardState
+from tests.kvservice.fake_node import texts
+from tests.kvservice.shards.fake_shards import Network, Node
+
+ALL_AT_HOME = bytes(SLOTS)
+
+
+@pytest.fixture
+def network() -> Network:
+    """Three active shards, of which shard 0 has all slots."""
+    network = Network()
+    network.prepare()
+    network.add(1, "one", "b:1")
+    network.add(2, "two", "c:1")
+    network.run(1)
+    network.set_goal(ALL_AT_HOME, 0, 1, 2)
+    network.run(2)
+    return network
+
+
+def reached_by(node: Node) -> list[int]:
+    return [number for number in range(4) if node.shards.links.to(number)]
+
+
+def test_a_cluster_without_a_plan_sets_no_timer_and_dials_nobody() -> None:
+    network = Network()
+    assert network.home.say("ACL SETUSER app on", 0.1) == [OK]
+    assert [act for _due_s, act in network.home.timers if "shard" in repr(act).lower()] == []
+    assert network.dialed == []
+
+
+def test_a_new_shard_serves_nothing_until_shard_0_is_prepared() -> None:
+    network = Network()
+    new = network.add(1, "one", "b:1")
+    assert texts(new.say("SET k v", 3)) == ["CLUSTERDOWN shard 1 has no plan yet; it waits for shard 0"]
+    assert "shard prepare" in new.map.problems[0]
+    network.prepare()
+    network.run(2)
+    assert new.table.plan == network.home.table.plan
+    assert new.table.plan.shard(1).state is ShardState.REGISTERED
+    assert (new.replica.status.refusal, any(new.table.owned)) == (None, False)
+
+
+def test_every_shard_reaches_every_other_and_knows_its_leader(network: Network) -> None:
+    assert [reached_by(node) for node in network.nodes.values()] == [[1, 2], [0, 2], [0, 1]]
+    for node in network.nodes.values():
+        assert node.table.plan == network.home.table.plan
+        assert [node.map.report_of(number).leader for number in range(3)] == ["a", "b", "c"]
+        assert (node.map.owners, node.map.problems) == (ALL_AT_HOME, {})
+    assert network.home.table.plan.is_done
+
+
+def test_a_call_is_not_applied_without_a_link_and_unknown_if_the_link_ends(network: Network) -> None:
+    one = network.nodes["b:1"]
+    assert one.ask(b"SET", b"k", b"v", shard=0) == OK
+    assert isinstance(one.ask(b"PING", shard=3).cause, ShardUnreachable)
+    network.silent.add("a:1")
+    replies = []
+    one.shards.calls.ask(0, 0, [[b"INCR", b"n"], [b"INCR", b"n"]], replies.extend)
+    network.run(2)
+    assert replies == []
+    network.run(2)
+    assert [type(reply.cause) for reply in replies] == [OutcomeUnknownError] * 2
+    assert isinstance(one.ask(b"PING", shard=0).cause, ShardUnreachable)
+    network.silent.clear()
+    network.run(5)
+    assert one.ask(b"GET", b"k", shard=0) == b"v"
+
+
+@pytest.mark.parametrize("fault", ["no leader", "no service"])
+def test_a_node_that_is_of_no_use_is_left(network: Network, fault: str) -> None:
+    two, link = network.nodes["c:1"], network.home.shards.links.to(2)
+    if fault == "no leader":
+        two.node.leader_id = None
+    else:
+        two.replica.drain()
+    network.run(2)
+    assert link.is_open
+    network.run(2)
+    assert link.is_closed
+
+
+def test_the_number_of_an_active_shard_cannot_be_taken(network: Network) -> None:
+    second = network.add(1, "another", "d:1")
+    network.run(2)
+    assert second.table.plan is None
+    assert "use another number" in second.map.problems[0]
+
+
+def test_a_replaced_shard_reaches_nobody_and_does_not_take_its_number_back(network: Network) -> None:
+    network.set_goal(ALL_AT_HOME, 0, 1)
+    network.run(2)
+    assert network.home.table.plan.shard(2).state is ShardState.RETIRED
+    old, new = network.nodes["c:1"], network.add(2, "new", "d:1")
+    network.run(5)
+    assert network.home.table.plan.shard(2).cluster_id == "new"
+    assert (reached_by(old), reached_by(new)) == ([], [0, 1])
+
+
+def test_another_cluster_at_the_address_of_a_shard_is_not_reached(network: Network) -> None:
+    network.nodes["c:1"].shards.stop()
+    network.add(2, "impostor", "c:1")
+    network.run(3)
+    assert reached_by(network.home) == [1]
+    assert "the cluster impostor" in network.home.map.problems[2]
+
+
+def test_a_shard_that_has_moved_corrects_its_address_in_the_plan(network: Network) -> None:
+    two = network.nodes["e:1"] = network.nodes.pop("c:1")
+    two.members = [two.members[0]._replace(peer_address="e:1")]
+    for link in two.shards.links.inbound:
+        link.close("moved")
+    network.run(4)
+    assert network.home.table.plan.shard(2).peer_addresses == ("e:1",)
+    assert reached_by(network.nodes["b:1"]) == [0, 2]
+
+
+def test_a_plan_is_not_done_while_a_shard_has_not_reported_that_it_is_at_this_goal(network: Network) -> None:
+    network.nodes["c:1"].node.is_leader = False
+    network.set_goal(ALL_AT_HOME, 0, 1)
+    network.run(2)
+    assert network.home.map.report_of(2).is_at_goal, "of the goal before"
+    assert not network.home.table.plan.is_done
+    network.nodes["c:1"].node.is_leader = True
+    network.run(1)
+    assert network.home.table.plan.is_done
+
+
+def test_shards_are_forgotten_when_the_rules_are_turned_off() -> None:
+    network = Network()
+    network.prepare()
+    new = network.add(1, "one", "b:1")
+    network.run(1)
+    network.home.ask(UNPREPARE)
+    network.run(1)
+    assert (reached_by(network.home), reached_by(new), network.home.map.reports) == ([], [], {})
+
+
+def test_a_node_that_is_started_with_the_data_of_another_shard_serves_nothing(network: Network) -> None:
+    wrong = network.add(2, "one", "d:1")
+    wrong.table.take(network.nodes["b:1"].table)
+    assert "has the data of another" in texts(wrong.say("GET k", 1))[0]
+    assert reached_by(wrong) == []
+
+
+def test_a_message_that_cannot_be_decoded_ends_only_its_link(network: Network) -> None:
+    [link] = [link for link in network.home.shards.links.inbound if link.shard == 1]
+    link.send(CLAIMS, msgpack.encode([(5, SLOTS, 0, 1)]))
+    network.run(1)
+    assert link.is_closed
+    assert reached_by(network.nodes["b:1"]) == [0, 2]
+
+
+def test_users_and_settings_are_on_every_shard_when_their_change_is_answered(network: Network) -> None:
+    one = network.nodes["b:1"]
+    assert one.say("ACL SETUSER app on >secret +get ~*", 0.3) == [OK]
+    assert one.say("CONFIG SET hash-max-listpack-entries 7 notify-keyspace-events KA", 0.3) == [OK]
+    late = network.add(3, "three", "d:1")
+    network.run(1)
+    for node in (*network.nodes.values(), late):
+        assert node.replica.this_node.rights.knows(b"app", b"secret")
+        assert node.machine.context.thresholds.hash_max_listpack_entries == 7
+        assert node.machine.notifications.table.letters == network.home.machine.notifications.table.letters != ""
+    assert network.home.say("ACL DELUSER app", 0.3) == [1]
+    assert not any(node.replica.this_node.rights.find(b"app") for node in network.nodes.values())
+
+
+def test_a_change_that_a_shard_lacks_is_unknown_and_arrives_later(network: Network) -> None:
+    two = network.nodes["c:1"]
+    two.node.is_leader = False
+    [error] = texts(network.home.say("ACL SETUSER app on", 6))
+    assert error.startswith("UNKNOWN shard 0 has the change, but shard 2 has not")
+    two.node.is_leader = True
+    network.run(1)
+    assert two.replica.this_node.rights.find(b"app")
+
+
+def test_only_shard_0_applies_a_change_of_the_settings(network: Network) -> None:
+    assert "shard 0" in network.nodes["b:1"].ask(CHANGE, b"maxmemory", b"1").cause.text
+
+
+def test_a_message_reaches_the_subscribers_of_other_shards_once(network: Network) -> None:
+    one, two = network.nodes["b:1"], network.nodes["c:1"]
+    subscriber = two.peer()
+    two.send(subscriber, "SUBSCRIBE news")
+    network.settle()
+    subscriber.taken()
+    assert one.say("PUBLISH news first") == [0]
+    # A node of shard 1 that is behind would apply the same entry now.
+    for link in one.shards.links.inbound:
+        link.send(PUBLISHED, msgpack.encode([(one.machine.index, 1, b"news", b"first")]))
+    one.say("EVAL redis.call('PUBLISH','news','second');redis.call('PUBLISH','news','third') 0")
+    heard = b"".join(subscriber.taken()).split(b"\r\n")
+    assert [word for word in heard if word in (b"first", b"second", b"third")] == [b"first", b"second", b"third"]

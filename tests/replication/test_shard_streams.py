@@ -1,0 +1,75 @@
+"""Streams between shards carry messages in order on both transports, and only for nodes that know the secret."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
+
+import pytest
+
+from replication.peer_channel import Dialer, PeerOptions
+from replication.peer_greeting import NodeIdentity
+from replication.peer_secret import ClusterSecret
+from replication.peer_server import PeerServer
+from replication.peer_servicer import PeerServicer
+from replication.shard_streams import ShardStream, ShardStreams
+
+each_transport = pytest.mark.parametrize(
+    "options", [PeerOptions(), PeerOptions(is_compiled=False)], ids=["default", "grpc.aio"]
+)
+
+
+class Inbox(asyncio.Queue):
+    """Gets the messages as bytes, and the end as text."""
+
+    received = ended = asyncio.Queue.put_nowait
+    stream: ShardStream
+
+
+@asynccontextmanager
+async def dialed(options: PeerOptions, secret: str) -> AsyncIterator[tuple[Inbox, Inbox]]:
+    """Yield the two ends of a stream to a node with the secret "right"."""
+    ours, theirs = Inbox(), Inbox()
+
+    def accept(stream: ShardStream) -> Inbox:
+        theirs.stream = stream
+        return theirs
+
+    streams = ShardStreams(Dialer(options, name="a", secret=ClusterSecret(secret)))
+    streams.accept = accept
+    servicer = PeerServicer(NodeIdentity("b", 1), introduce=Mock(), join=Mock(), secret=ClusterSecret("right"))
+    servicer.attach(Mock())
+    servicer.serve_link = streams.serve
+    server = PeerServer("127.0.0.1:0", servicer, options)
+    await server.start()
+    try:
+        ours.stream = streams.dial(server.address, ours)
+        yield ours, theirs
+    finally:
+        await streams.stop()
+        await server.stop()
+
+
+@each_transport
+@pytest.mark.parametrize("closer", [0, 1], ids=["dialer closes", "acceptor closes"])
+async def test_messages_arrive_in_order_until_one_side_closes(options: PeerOptions, closer: int) -> None:
+    messages = [b"first", bytes(3_000_000), b"", b"last"]
+    async with dialed(options, "right") as ends:
+        for sender, receiver in (ends, ends[::-1]):
+            for message in messages:
+                sender.stream.send(message)
+            assert [await receiver.get() for _ in messages] == messages
+            assert sender.stream.queued_bytes == 0
+        ends[closer].stream.close()
+        assert isinstance(await ends[1 - closer].get(), str)
+    assert [end.qsize() for end in ends] == [0, 0]
+
+
+@each_transport
+async def test_a_node_with_another_secret_delivers_nothing(options: PeerOptions) -> None:
+    async with dialed(options, "wrong") as (ours, theirs):
+        ours.stream.send(b"first")
+        assert "cluster secret does not match" in await ours.get()
+    assert theirs.empty()
