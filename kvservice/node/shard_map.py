@@ -53,6 +53,8 @@ class Report(msgspec.Struct, frozen=True):
     """Why the shard does not move slots that the plan puts elsewhere."""
     outbox_seconds: float = 0.0
     """How long the node has seen the same parcel in the outbox."""
+    stamp_ms: int = 0
+    """The time of the last entry that the node has applied."""
 
     @property
     def leader_member(self) -> MemberView | None:

@@ -137,6 +137,7 @@ class ThisNode:
             maxmemory=self.config.maxmemory,
             waiting=self.shard_map.waiting,
             outbox_seconds=self.shard_map.outbox_seconds,
+            stamp_ms=self.machine.context.clock.stamp_ms,
         )
 
     def config_changed(self, fields: frozenset[str]) -> None:

@@ -96,6 +96,12 @@ class Links:
         refusal = self._replica.status.refusal
         return refusal is None or isinstance(refusal, Busy)
 
+    @property
+    def is_in_own_plan(self) -> bool:
+        """False if the data was recovered or restored alone: its plan then names the cluster that it came from."""
+        own = None if self._map.plan is None else self._map.plan.shard(self._number)
+        return own is None or own.cluster_id == self._node.group.cluster_id
+
     def stop(self) -> None:
         """Close all links, and open no more."""
         self.is_running = False
@@ -113,6 +119,7 @@ class Links:
         """Close the links that the plan no longer allows, and open those that it needs."""
         plan = self._map.plan
         wanted = [HOME] if plan is None else [each.number for each in plan.shards if each.state != ShardState.RETIRED]
+        wanted = wanted if self.is_in_own_plan else []
         for link in self._all():
             is_first = plan is None and not link.is_inbound and self._number != HOME
             is_wanted = link.is_inbound or link.shard in wanted
@@ -251,7 +258,7 @@ class Links:
             return f"{name} belongs to shard {self._number}, the cluster {cluster_id}"
         if greeting.number == self._number:
             return f"{name} belongs to shard {self._number} too"
-        if not self.is_serving:
+        if not self.is_serving or not self.is_in_own_plan:
             return f"{name} does not serve"
         return NOT_PREPARED if self._map.plan is None else ""
 

@@ -4,7 +4,9 @@ Every node of shard 0 sends the plan to the nodes that have dialed it. The leade
 own log.
 
 Guarantees: the plan is done only when every shard that may own slots has reported that it is at this very goal. A
-report may be old, but a shard that has a slot under a goal keeps it for as long as that goal stands.
+report may be old, but a shard that has a slot under a goal keeps it for as long as that goal stands. Unless
+clocks are further apart than SKEW_MS_MAX, the entries here are stamped no earlier than what caused them, so that a
+restore of all shards to one time has no effect without its cause.
 Leaves to the caller: calling ``check`` ten times a second, and after the table has changed.
 """
 
@@ -26,8 +28,10 @@ from kvservice.shards.links import Links
 from kvservice.state_machine.shard_plan import HOME, Plan
 
 RETRY_SECONDS: Final = 0.5
+SKEW_MS_MAX: Final = 1000
+"""The longest wait for this shard's time to reach another's. Setting it forward would expire keys early."""
 
-_decode_copy = msgpack.Decoder(tuple[bytes, bytes]).decode
+_decode_copy = msgpack.Decoder(tuple[bytes, bytes, int]).decode
 
 log = Log("shards")
 
@@ -42,8 +46,10 @@ class Planning:
         self._map = replica.this_node.shard_map
         self._number = replica.config.shard
         self._sent_version = 0
-        self._newest: tuple[int, Args] | None = None
-        """The version of the newest plan that shard 0 has sent, and the command that copies it."""
+        self._newest: tuple[int, int, Args] | None = None
+        """The newest plan that shard 0 has sent: its version, that shard's time, and the command that copies it."""
+        self._reached = 0, 0
+        """The last goal version that all shards have reached, and the latest of their times then."""
         self._in_flight: set[bytes] = set()
         """The names of the commands that were sent and not answered, or that failed a moment ago."""
         self._logged = ""
@@ -57,34 +63,43 @@ class Planning:
             self._sent_version = plan.version
             for link in self._links.inbound:
                 self._opened(link)
-        if not is_leader:
+        if not is_leader or not self._links.is_in_own_plan:
             return
         if self._newest is not None and (plan is None or plan.version < self._newest[0]):
-            self._ask(self._number, self._newest[1])
+            self._ask_after(*self._newest[1:])
         if plan is None:
             return
         self._update_addresses(plan)
         if self._number == HOME and not plan.is_done and self._is_reached(plan):
-            self._ask(HOME, [DONE, b"%d" % plan.goal_version])
+            if self._reached[0] != plan.goal_version:
+                stamps = [report.stamp_ms for report in self._map.reports.values()]
+                self._reached = plan.goal_version, max(stamps, default=0)
+            self._ask_after(self._reached[1], [DONE, b"%d" % plan.goal_version])
+
+    def _ask_after(self, stamp_ms: int, command: Args) -> None:
+        """Propose a command on this shard, unless its time is a little behind ``stamp_ms``; a later check will."""
+        if not 0 < stamp_ms - self._replica.timers.wall_clock_ms() <= SKEW_MS_MAX:
+            self._ask(self._number, command)
 
     def _opened(self, link: Link) -> None:
         if link.is_inbound and self._number == HOME:
-            link.send(PLAN, msgpack.encode(copy_of(self._replica.machine.tables)))
+            machine = self._replica.machine
+            link.send(PLAN, msgpack.encode((*copy_of(machine.tables), machine.clock.stamp_ms)))
 
     def _received(self, link: Link, payload: bytes) -> None:
-        encoded, shared = _decode_copy(payload)
+        encoded, shared, stamp_ms = _decode_copy(payload)
         plan = Plan.decode(encoded)
         own = plan.shard(self._number)
         if link.shard != HOME or own is None or own.cluster_id != self._replica.this_node.group.cluster_id:
             raise ValueError("the plan is not from shard 0, or does not have this shard")
         if self._newest is None or plan.version > self._newest[0]:
-            self._newest = plan.version, [COPY, b"%d" % self._number, encoded, shared]
+            self._newest = plan.version, stamp_ms, [COPY, b"%d" % self._number, encoded, shared]
             self.check()
 
     def _update_addresses(self, plan: Plan) -> None:
         own, addresses = plan.shard(self._number), self._links.own_addresses()
         cluster_id = self._replica.this_node.group.cluster_id
-        is_outdated = own is not None and own.cluster_id == cluster_id and addresses not in ((), own.peer_addresses)
+        is_outdated = own is not None and addresses not in ((), own.peer_addresses)
         if is_outdated and self._map.is_reachable(HOME) and self._links.is_serving:
             self._ask(HOME, [REGISTER, b"%d" % self._number, *map(str.encode, (cluster_id, *addresses))])
 

@@ -156,6 +156,31 @@ def test_a_node_that_is_started_with_the_data_of_another_shard_serves_nothing(ne
     assert reached_by(wrong) == []
 
 
+@pytest.mark.parametrize("address", ["a:1", "b:1"])
+def test_a_shard_that_was_recovered_alone_takes_no_part(network: Network, address: str) -> None:
+    old = network.nodes[address]
+    old.shards.stop()
+    recovered = network.add(old.config.shard, "recovered", address)
+    recovered.table.take(old.table)
+    new = network.add(3, "three", "d:1")
+    network.run(3)
+    assert (reached_by(recovered), recovered.shards.links.inbound) == ([], [])
+    assert recovered.table.plan == old.table.plan
+    assert (new.table.plan is None) == (address == "a:1")
+
+
+@pytest.mark.parametrize(("behind_ms", "waits"), [(0, False), (500, True), (5000, False)])
+def test_the_copy_of_a_plan_waits_for_a_clock_that_is_a_little_behind(network: Network, behind_ms, waits) -> None:
+    home, one = network.home, network.nodes["b:1"]
+    one.replica.runner.wall_clock_ms = lambda: home.machine.clock.stamp_ms - behind_ms
+    network.set_goal(ALL_AT_HOME, 0, 1)
+    network.run(1)
+    assert (one.table.plan.goal_version != home.table.plan.goal_version) == waits
+    behind_ms = 0
+    network.run(1)
+    assert one.table.plan.is_done
+
+
 def test_a_message_that_cannot_be_decoded_ends_only_its_link(network: Network) -> None:
     [link] = [link for link in network.home.shards.links.inbound if link.shard == 1]
     link.send(CLAIMS, msgpack.encode([(5, SLOTS, 0, 1)]))
