@@ -29,6 +29,7 @@ from kvservice.cli.settings import (
     config_print_command,
     serve_command,
 )
+from kvservice.cli.shards import app as shard_app
 from kvservice.settings.printable import printable
 
 app = typer.Typer(
@@ -45,6 +46,7 @@ config_app = typer.Typer(
     epilog=examples("redan config print --origin", "redan config example"),
 )
 app.add_typer(config_app, name="config")
+ctl_app.add_typer(shard_app, name="shard")
 app.add_typer(ctl_app, name="ctl")
 app.add_typer(backup_app)
 app.add_typer(migration_app)

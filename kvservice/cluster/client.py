@@ -23,6 +23,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 from kvservice.errors import NotLeader
 from redan.cluster.v1 import cluster_pb2
 from redan.repair.v1 import repair_pb2
+from redan.shard.v1 import shard_pb2
 
 NOT_LEADER: Final = NotLeader.reason
 PAUSE_SECONDS: Final = 0.1
@@ -34,6 +35,7 @@ PROBE_SECONDS: Final = 2.0
 _METHODS: Final = {
     **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
     **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
+    **shard_pb2.DESCRIPTOR.services_by_name["ShardService"].methods_by_name,
 }
 
 
@@ -52,7 +54,7 @@ def _plain_channel(endpoint: str) -> grpc.Channel:
 
 
 class ClusterClient:
-    """Calls ClusterService and RepairService at one of several endpoints."""
+    """Calls ClusterService, RepairService and ShardService at one of several endpoints."""
 
     def __init__(
         self,

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 NEEDS: Final = {
     "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
-    "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN",
+    "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN", "ListShards": b"INFO",
 }  # fmt: skip
-"""For each method of ClusterService, the Redis command that the caller's ACL must allow."""
+"""For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
 
 
 def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
@@ -76,7 +76,7 @@ def _named(given: str) -> tuple[bytes, bytes]:
 def guarded(
     replica: Replica, name: str, call: Callable[[Any, ServicerContext[bytes, bytes]], Awaitable[Message]]
 ) -> Any:
-    """Wrap a method of ClusterService in its ACL check."""
+    """Wrap an administrative method in its ACL check."""
     rights, table = replica.this_node.rights, replica.table
     spec = table.find(NEEDS[name])
     assert spec is not None

@@ -1,4 +1,4 @@
-"""The gRPC server for clients: key-value, cluster, backup, migration, repair, health and reflection on one port.
+"""The gRPC server for clients: key-value, cluster, shards, backup, migration, repair, health and reflection.
 
 It runs on the compiled front (grpc/front_server), or on grpc.aio if the front is missing or disabled. A grpc.aio server
 accepts only one call or new stream per event-loop iteration, and an iteration of a busy node runs thousands of
@@ -32,7 +32,7 @@ from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Overloaded
-from kvservice.grpc import migration, repair
+from kvservice.grpc import migration, repair, shards
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.backup import BackupService
 from kvservice.grpc.callers import guarded
@@ -233,6 +233,7 @@ class ApiServer:
             ),
             _register(server, migration.SERVICE, migration.migration_calls(self.gate, backend)),
             _register(server, repair.SERVICE, repair.repair_calls(self.gate, backend, self._vitals)),
+            _register(server, shards.SERVICE, shards.shard_calls(self.gate, backend)),
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)

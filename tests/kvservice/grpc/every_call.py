@@ -16,6 +16,7 @@ from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.migration.v1 import migration_pb2
 from redan.repair.v1 import repair_pb2
+from redan.shard.v1 import shard_pb2
 
 SERVICES: Final = (
     kv_pb2.DESCRIPTOR.services_by_name["KVService"],
@@ -23,6 +24,7 @@ SERVICES: Final = (
     backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
     migration_pb2.DESCRIPTOR.services_by_name["MigrationService"],
     repair_pb2.DESCRIPTOR.services_by_name["RepairService"],
+    shard_pb2.DESCRIPTOR.services_by_name["ShardService"],
 )
 METHODS: Final[dict[str, MethodDescriptor]] = {
     method.name: method for service in SERVICES for method in service.methods
@@ -109,6 +111,9 @@ RIGHT: Final[dict[str, Message]] = {
     "ReleaseDeadlines": migration_pb2.ReleaseDeadlinesRequest(),
     "CompareMembers": repair_pb2.CompareMembersRequest(),
     "RepairMembers": repair_pb2.RepairMembersRequest(trusted="n1"),
+    "ListShards": shard_pb2.ListShardsRequest(),
+    "PrepareShards": shard_pb2.PrepareShardsRequest(undo=True),
+    "PlanShards": shard_pb2.PlanShardsRequest(rebalance={"shards": 1}),
 }
 """By the name of the call."""
 

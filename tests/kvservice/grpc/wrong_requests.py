@@ -18,6 +18,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from redan.kv.v1 import kv_pb2
 from redan.migration.v1.migration_pb2 import ReplayedCommand
+from redan.shard.v1.shard_pb2 import PlanShardsRequest
 from tests.kvservice.grpc.every_call import METHODS, altered
 
 KEY_BYTES_MAX: Final = 100
@@ -128,6 +129,8 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("ReleaseDeadlines", "slot"): [(16_384, "slot")],
     ("CompareMembers", "limit"): [(1001, "limit")],
     ("RepairMembers", "trusted"): [("", "trusted"), ("a b", "trusted")],
+    ("PrepareShards", "undo"): [],
+    **{("PlanShards", name): [] for name in ("add", "remove", "rebalance", "move", "stop", "dry_run", "allow_pause")},
     ("AddMember", "name"): [("", "name"), ("a b", "name")],
     ("AddMember", "peer_address"): [("", "peer_address"), ("host:99999", "peer_address")],
     ("PromoteMember", "name"): [("", "name")],
@@ -146,6 +149,10 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
 }
 """The same for one call, where its field is unlike others of the name; nothing where CONTRADICTIONS have it."""
 CONTRADICTIONS: Final[list[Row]] = [
+    Row("PlanShards", PlanShardsRequest(add={}), INVALID, ("add.numbers",)),
+    Row("PlanShards", PlanShardsRequest(rebalance={"shards": 33}), INVALID, ("rebalance.shards",)),
+    Row("PlanShards", PlanShardsRequest(move={"slots": [{"last": 16_384}]}), INVALID, ("move.slots",)),
+    Row("PlanShards", PlanShardsRequest(add={"numbers": [1]}), ("FAILED_PRECONDITION", "PLAN_REFUSED")),
     Row("ImportKeys", altered("ImportKeys", records=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
     Row("ImportPiece", altered("ImportPiece", record=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
     Row("Get", altered("Get", versioning=kv_pb2.VERSIONING_WITH_CONTENT, database=16), INVALID, ("database",)),
@@ -191,6 +198,7 @@ NEEDED: Final = {
     "first_index": "ReadLog",
     "request_id": "Replay",
     "target": "RecordBackup",
+    "change": "PlanShards",
 }
 """What a request without any field is refused for; the other calls take it, as an empty key is a key like others."""
 

@@ -1,0 +1,275 @@
+"""`redan ctl shard`: lists the shards, and writes plans that move slots between them.
+
+Guarantees: a plan is in the log of shard 0 before the command begins to wait, so the move goes on if the command is
+    interrupted. The exit code is 0 once the plan is done, 1 otherwise, and 2 for a usage error.
+Leaves to the caller: starting the nodes of a new shard, and stopping those of a retired one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable
+from time import monotonic, sleep
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvservice.cli.complaint import complain
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output, OutputFormat, Timeout, attempt, table
+from kvservice.cli.help_text import examples
+from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.keyspace.slots import SLOTS
+
+app = typer.Typer(
+    help="Divide the keys among several shards (experimental).",
+    no_args_is_help=True,
+    epilog=examples("redan ctl shard prepare", "redan ctl shard add 1 2", "redan ctl shard list"),
+)
+
+CALL_SECONDS: Final = 120.0
+"""For computing a plan, which measures every slot."""
+POLL_SECONDS: Final = 0.2
+RANGES_SHOWN: Final = 4
+RANGE: Final = re.compile(r"\s*([0-9]{1,5})(?:\s*[-\u2013]\s*([0-9]{1,5}))?\s*")
+
+Numbers = Annotated[list[int], typer.Argument(metavar="SHARD...", min=0, max=31, help="Numbers of shards.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would move, and change nothing.")]
+AllowPause = Annotated[
+    bool, typer.Option("--allow-pause", help="Also move slots above 4 MiB, each of which pauses both of its shards.")
+]
+NoWait = Annotated[bool, typer.Option("--no-wait", help="Return once the plan is written.")]
+PlanTimeout = Annotated[
+    float,
+    typer.Option("--timeout", metavar="SECONDS", min=0.1, max=604_800, help="How long to wait; the move goes on."),
+]
+DAY_SECONDS: Final = 86_400.0
+
+
+@app.command(epilog=examples("redan ctl shard prepare", "redan ctl shard prepare --undo"))
+@connects
+def prepare(
+    connection: Connection,
+    undo: Annotated[bool, typer.Option("--undo", help="Turn the rules off again.")] = False,
+    timeout: Timeout = 20.0,
+) -> None:
+    """Turn on the rules for several shards while there is still one, so that you can try your programs."""
+    from redan.shard.v1 import shard_pb2
+
+    client = connection.cluster_client(timeout)
+    attempt(lambda: client.call("PrepareShards", shard_pb2.PrepareShardsRequest(undo=undo)))
+    print("the rules for shards are off" if undo else "the rules for shards are on: a command's keys must share a slot")
+
+
+@app.command("list", epilog=examples("redan ctl shard list", "redan ctl shard list -o json"))
+@connects
+def list_shards(connection: Connection, output: Output = "table", timeout: Timeout = 10.0) -> None:
+    """Show the shards, their slots, and how many slots have yet to move."""
+    listed = attempt(_lister(connection, timeout))
+    if output == "json":
+        print(json.dumps(_as_json(listed), indent=2))
+    elif not listed.shards:
+        print("one shard, not prepared for more")
+    else:
+        headings = ("SHARD", "STATE", "SLOTS", "GOAL", "KEYS", "MEMORY", "LEADER", "RANGES")
+        print(table(headings, [_row_of(shard) for shard in listed.shards]))
+        print("the plan is done" if listed.is_done else f"{listed.slots_to_move:,} slots have yet to move")
+        for problem in _problems(listed):
+            complain(problem)
+
+
+@app.command(epilog=examples("redan ctl shard add 1 2", "redan ctl shard add 3 --dry-run"))
+@connects
+def add(
+    connection: Connection,
+    numbers: Numbers,
+    dry_run: DryRun = False,
+    allow_pause: AllowPause = False,
+    no_wait: NoWait = False,
+    output: Output = "table",
+    timeout: PlanTimeout = DAY_SECONDS,
+) -> None:
+    """Give shards that have registered their share of the slots."""
+    _carry_out(connection, output, timeout, no_wait, add={"numbers": numbers}, dry_run=dry_run, allow_pause=allow_pause)
+
+
+@app.command(epilog=examples("redan ctl shard remove 2"))
+@connects
+def remove(
+    connection: Connection,
+    numbers: Numbers,
+    dry_run: DryRun = False,
+    allow_pause: AllowPause = False,
+    no_wait: NoWait = False,
+    output: Output = "table",
+    timeout: PlanTimeout = DAY_SECONDS,
+) -> None:
+    """Move all slots away from shards. Stop their nodes only once they are retired."""
+    change = {"numbers": numbers}
+    _carry_out(connection, output, timeout, no_wait, remove=change, dry_run=dry_run, allow_pause=allow_pause)
+
+
+@app.command(epilog=examples("redan ctl shard rebalance", "redan ctl shard rebalance --shards 4"))
+@connects
+def rebalance(
+    connection: Connection,
+    shards: Annotated[
+        int | None,
+        typer.Option("--shards", metavar="N", min=1, max=32, help="Use shards 0 to N-1, once all have registered."),
+    ] = None,
+    dry_run: DryRun = False,
+    allow_pause: AllowPause = False,
+    no_wait: NoWait = False,
+    output: Output = "table",
+    timeout: PlanTimeout = DAY_SECONDS,
+) -> None:
+    """Give all active shards equally many slots, moving as few as possible."""
+    deadline_s = monotonic() + timeout
+    if shards is not None and not dry_run:
+        _wait_for_registration(connection, shards, deadline_s)
+    change = {"shards": shards or 0}
+    left_s = max(deadline_s - monotonic(), 1.0)
+    _carry_out(connection, output, left_s, no_wait, rebalance=change, dry_run=dry_run, allow_pause=allow_pause)
+
+
+@app.command(epilog=examples("redan ctl shard move 100-200,866 --to 1"))
+@connects
+def move(
+    connection: Connection,
+    slots: Annotated[list[str], typer.Argument(metavar="SLOTS...", help="Slots and ranges, such as 100-200,866.")],
+    to: Annotated[int, typer.Option("--to", metavar="SHARD", min=0, max=31, help="The shard that gets them.")],
+    dry_run: DryRun = False,
+    allow_pause: AllowPause = False,
+    no_wait: NoWait = False,
+    output: Output = "table",
+    timeout: PlanTimeout = DAY_SECONDS,
+) -> None:
+    """Move some slots to a shard. The slot of {home} stays on shard 0."""
+    change = {"slots": [_range_of(text) for text in ",".join(slots).split(",") if text.strip()], "to": to}
+    _carry_out(connection, output, timeout, no_wait, move=change, dry_run=dry_run, allow_pause=allow_pause)
+
+
+@app.command(epilog=examples("redan ctl shard stop"))
+@connects
+def stop(
+    connection: Connection, no_wait: NoWait = False, output: Output = "table", timeout: PlanTimeout = DAY_SECONDS
+) -> None:
+    """End the current plan, and leave every slot where it is now."""
+    _carry_out(connection, output, timeout, no_wait, stop={})
+
+
+def _range_of(text: str) -> dict[str, int]:
+    found = RANGE.fullmatch(text)
+    if found is None or not int(found[1]) <= int(found[2] or found[1]) < SLOTS:
+        refuse(f"{text.strip()!r} is not a slot from 0 to {SLOTS - 1}, or a range such as 100-200")
+    return {"first": int(found[1]), "last": int(found[2] or found[1])}
+
+
+def _lister(connection: Connection, timeout_s: float) -> Callable[[], Any]:
+    from redan.shard.v1 import shard_pb2
+
+    return lambda: connection.cluster_client(timeout_s).call("ListShards", shard_pb2.ListShardsRequest())
+
+
+def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str], None]) -> Iterable[Any]:
+    """Yield the shards again and again. A failure is shown once and waited out, because nodes may restart."""
+    from kvservice.cluster.client import CallFailed
+
+    said: set[str] = set()
+    while (left_s := deadline_s - monotonic()) > 0:
+        try:
+            listed = _lister(connection, min(left_s, 10.0))()
+            yield listed
+            problems = set(_problems(listed))
+        except CallFailed as error:
+            problems = {str(error)}
+        for problem in sorted(problems - said):
+            say(problem)
+        said = problems
+        sleep(POLL_SECONDS)
+
+
+def _wait_for_registration(connection: Connection, count: int, deadline_s: float) -> None:
+    """Return when shards 0 to ``count - 1`` are known, or at the deadline. The plan then names what is missing."""
+    listed = attempt(_lister(connection, min(deadline_s - monotonic(), CALL_SECONDS)))
+    if listed.shards and (missing := set(range(count)) - {shard.number for shard in listed.shards}):
+        complain(f"waiting for shard {min(missing)} to register")
+        any(missing <= {shard.number for shard in it.shards} for it in _lists_until(connection, deadline_s, complain))
+
+
+def _carry_out(connection: Connection, output: OutputFormat, timeout_s: float, no_wait: bool, **fields: Any) -> None:
+    """Write a plan, show it, and wait until it is done."""
+    from redan.shard.v1 import shard_pb2
+
+    deadline_s = monotonic() + timeout_s
+    client = connection.cluster_client(min(timeout_s, CALL_SECONDS))
+    planned = attempt(lambda: client.call_long("PlanShards", shard_pb2.PlanShardsRequest(**fields)))
+    if output == "json":
+        print(json.dumps(_as_json(planned), indent=2), flush=True)
+    else:
+        _print_plan(planned)
+    if no_wait or not planned.goal_version:
+        return
+    if problem := _wait_for_plan(connection, planned, deadline_s):
+        complain(problem)
+        raise typer.Exit(EXIT_FAILURE)
+    if output == "table":
+        print("the plan is done")
+
+
+def _wait_for_plan(connection: Connection, planned: Any, deadline_s: float) -> str:
+    """Show the progress of a plan. Return why it is not done, or an empty string."""
+    from kvservice.migration.display import Display
+
+    total, moved, display = sum(_count(each.slots) for each in planned.transfers), 0, Display()
+    with display.bar("moving", total, "slots") as advance:
+        for listed in _lists_until(connection, deadline_s, display.say):
+            if listed.goal_version > planned.goal_version:
+                return "another plan has replaced this one; see `redan ctl shard list`"
+            if listed.goal_version == planned.goal_version:
+                advance(step := max(total - listed.slots_to_move - moved, 0))
+                moved += step
+                if listed.is_done:
+                    return ""
+    return "the plan is not done in time. It goes on; see `redan ctl shard list`, or end it with `redan ctl shard stop`"
+
+
+def _print_plan(planned: Any) -> None:
+    rows = [
+        (str(it.source), str(it.target), f"{_count(it.slots):,}", f"{it.keys:,}", _size(it.bytes), _shown(it.slots))
+        for it in planned.transfers
+    ]
+    print(table(("FROM", "TO", "SLOTS", "KEYS", "MEMORY", "RANGES"), rows) if rows else "no slot moves", flush=True)
+    for large in planned.large_slots:
+        fate = "its move pauses both shards" if large.is_moved else "it stays, unless you give --allow-pause"
+        print(f"slot {large.slot} holds {_size(large.bytes)} in {large.keys:,} keys: {fate}", flush=True)
+
+
+def _row_of(shard: Any) -> tuple[str, ...]:
+    counts = [f"{count:,}" for count in (_count(shard.slots), shard.goal_slots, shard.keys)]
+    return str(shard.number), shard.state, *counts, _size(shard.used_bytes), shard.leader or "-", _shown(shard.slots)
+
+
+def _problems(listed: Any) -> list[str]:
+    return [f"shard {shard.number}: {shard.problem}" for shard in listed.shards if shard.problem]
+
+
+def _count(ranges: Any) -> int:
+    return sum(each.last + 1 - each.first for each in ranges)
+
+
+def _shown(ranges: Any) -> str:
+    texts = [f"{each.first}-{each.last}" if each.last > each.first else str(each.first) for each in ranges]
+    more = f" and {len(texts) - RANGES_SHOWN} more" if len(texts) > RANGES_SHOWN else ""
+    return ",".join(texts[:RANGES_SHOWN]) + more or "-"
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes / (1 << 20):,.1f} MiB"
+
+
+def _as_json(message: Any) -> dict[str, Any]:
+    """Return all fields of a response. Unlike protobuf's JSON, this keeps 64-bit integers as numbers."""
+    values = {field: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
+    return {field.name: [*map(_as_json, value)] if field.message_type else value for field, value in values.items()}
