@@ -209,7 +209,9 @@ def hgetex(ctx: Context, args: Args) -> Reply:
         # A field that is named twice is gone the second time if the deadline has passed.
         return [None if result == NO_FIELD else value for result, value in zip(each(results), values, strict=True)]
     if len(fields) and options.expiry:
-        _persist(ctx, key, with_deadlines(ctx, key, fields), names)
+        persisted = _persist(ctx, key, with_deadlines(ctx, key, fields), names).count(CHANGED)
+        # Redis counts each field here, and the whole of an HPERSIST as one change.
+        ctx.db.count_changes(max(0, persisted - 1))
     return cast("Reply", values)
 
 

@@ -336,6 +336,14 @@ def test_hgetex_refuses_to_repeat_a_value_into_a_huge_reply():
     assert ours.say("HTTL h FIELDS 1 a") == [-1]
 
 
+@pytest.mark.parametrize(("line", "changes"), [("HGETEX h PERSIST", 2), ("HPERSIST h", 1)])
+def test_removing_deadlines_counts_as_many_changes_as_in_redis(line, changes):
+    ours = InProcess()
+    ours.say("HSETEX h PX 900 FIELDS 2 x 1 y 1")
+    ours.say(f"{line} FIELDS 3 x y z")
+    assert ours.databases[0].changes == 2 + changes
+
+
 def test_sort_and_long_reads_hide_expired_fields():
     ours = InProcess()
     ours.say(f"HSETEX h PX 5 {many(2500)}")
