@@ -29,6 +29,16 @@ REPAIR_CRASH_POINTS: Final = {
     "repair-loaded": "it is in memory, with the entries behind it",
 }
 """The steps of the repair of a node that has diverged (kvservice/cluster/repair)."""
+MOVE_CRASH_POINTS: Final = {
+    "move-asked": "the target is ready, and GIVE is about to be proposed",
+    "move-given": "GIVE is applied, and nothing is sent",
+    "move-sent": "parts are on their way",
+    "move-received": "the target has applied a part that is not the last",
+    "move-loaded": "the target has applied the last part, and not answered",
+    "move-taken": "the source knows that, and FORGET is about to be proposed",
+    "move-forgotten": "FORGET is applied",
+}
+"""The steps of a move of slots between shards (kvservice/shards/mover)."""
 
 
 def no_crash(_point: str) -> None:

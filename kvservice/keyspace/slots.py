@@ -9,6 +9,8 @@ from binascii import crc_hqx
 from typing import Final
 
 SLOTS: Final = 16384
+NO_SLOT: Final = -1
+"""Stands for the slot of a command without keys."""
 SLOT_RANGES: Final = 16
 SLOTS_PER_RANGE: Final = SLOTS // SLOT_RANGES
 OPENING: Final = ord("{")

@@ -14,6 +14,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
 from kvservice.shards.links import Links
+from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
 from kvservice.shards.publishing import Publishing
 from kvservice.shards.reports import Reports
@@ -39,6 +40,8 @@ class Shards:
         self.calls = Calls(replica, links)
         self._reports = Reports(replica, links)
         self._planning = Planning(replica, links, self.calls)
+        self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
+        self.mover.on_waiting_changed = self._waiting_changed
         Publishing(replica, links)
         replica.this_node.ask_shard = self.calls.ask
         replica.this_node.change_shared = SharedState(replica, self.calls).change
@@ -81,6 +84,9 @@ class Shards:
         if (self._is_needed or self._followed is not None) and not self._is_update_due:
             self._is_update_due = True
             self._replica.timers.soon(self._update)
+
+    def _waiting_changed(self) -> None:
+        self._replica.this_node.shard_map.waiting = self.mover.waiting_for
 
     def _update_refusal(self) -> None:
         status = self._replica.status

@@ -164,7 +164,7 @@ class SnapshotWalk:
         has_all_keys = self._next_slot == SLOTS and not self._kept
         records = self._some_records(budget) if has_all_keys and not parts and not self._answers else b""
         self.is_finished = has_all_keys and not self._answers and self._next_record is None
-        _encoder.encode_into(answers, chunk, -1)
+        _encoder.encode_into([answer.record for answer in answers], chunk, -1)
         _encoder.encode_into((self._key_counts, self._chain) if self.is_finished else None, chunk, -1)
         if records:
             chunk[0] = OPENING_TABLES
@@ -266,7 +266,7 @@ class SnapshotLoader:
                 parts, answers, end = _decoder.decode(chunk)
         except msgspec.MsgspecError as error:
             raise SnapshotDataDamaged(f"not a chunk of a snapshot: {error}") from None
-        self._load_parts(parts)
+        self.load_parts(parts)
         for answer in answers:
             if self._once.knows(answer.request_id):
                 raise SnapshotDataDamaged("a request is answered twice")
@@ -284,7 +284,8 @@ class SnapshotLoader:
             self.is_finished = True
         return self.is_finished
 
-    def _load_parts(self, parts: list[Part]) -> None:
+    def load_parts(self, parts: list[Part]) -> None:
+        """Load parts of slots that have no other keys. Raise SnapshotDataDamaged or TooFewDatabases."""
         for index, slot, values, expiries, others in parts:
             if index >= len(self._databases):
                 raise TooFewDatabases(index, len(self._databases))

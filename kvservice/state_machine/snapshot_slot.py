@@ -102,9 +102,7 @@ class SnapshotSlot:
         return part._replace(elements=elements) if part.values else None
 
     def _next_piece(self, key: bytes, copy: Collection, first: int, elements_max: int) -> Part:
-        items: list[Any] = copy.items(first, elements_max)
-        while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
-            del items[len(items) // 2 :]
+        items = piece_of(copy, first, elements_max)
         end = first + len(items)
         if end < len(copy):
             self._open = key, copy, end
@@ -112,6 +110,14 @@ class SnapshotSlot:
             self._open = None
             self.done.append(copy)
         return Part({key: None}, [(key, type_of(copy).code, [copy.encoding, items])], first > 0, len(items))
+
+
+def piece_of(value: Collection, first: int, elements_max: int) -> list[Any]:
+    """Return items of a collection from a position on: at least one, and otherwise no more than fit into a chunk."""
+    items: list[Any] = value.items(first, elements_max)
+    while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
+        del items[len(items) // 2 :]
+    return items
 
 
 def _bytes_of(items: list[Any]) -> int:

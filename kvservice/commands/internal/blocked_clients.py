@@ -30,11 +30,13 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import wrapping
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
+from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable, Wait, is_null
+from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import CORRECTED_LEVEL
 
 PREFIX: Final = b"REDAN.WAIT."
@@ -155,6 +157,11 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
     ]  # fmt: skip
 
 
+def _is_here(table: CommandTable, context: Context, command: Args) -> bool:
+    """Return whether this shard still owns the keys of a command. Elements cannot follow a key that has moved."""
+    return all(map(context.tables.of(ShardTable).owns, map(slot_of, table.spec_for(command).keys_of(command))))
+
+
 @command.internal(GIVE_BACK, -3, "write", level=2, with_table=True)
 def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     """Put back the elements that a blocking command took for a client that had disconnected."""
@@ -162,7 +169,8 @@ def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     blocking = table.spec_for(args[2:]).blocking
     assert blocking is not None
     assert blocking.give_back is not None
-    blocking.give_back(context, args[2:], reply)
+    if _is_here(table, context, args[2:]):
+        blocking.give_back(context, args[2:], reply)
     return OK
 
 
@@ -174,7 +182,7 @@ def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     selected = context.db
     for given in waits.take_given(args[1], int(args[2])):
         blocking = table.spec_for(given.wait.command).blocking
-        if blocking is None or blocking.give_back is None:
+        if blocking is None or blocking.give_back is None or not _is_here(table, context, given.wait.command):
             continue
         waits.on_take_back(given.wait.name)
         context.db = context.databases[given.wait.db]

@@ -11,6 +11,8 @@ Leaves to the caller: checking that the command is a blocking write with a valid
 
 from __future__ import annotations
 
+from functools import partial
+
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import wrapping
 from kvservice.commands.internal.request_ids import COMMAND_AT
@@ -19,6 +21,7 @@ from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import ONCE, is_null
 from kvservice.state_machine.tables.request_ids import digest_of
+from kvservice.state_machine.tables.shards import ShardTable
 
 command = CommandGroup()
 
@@ -33,14 +36,16 @@ def is_answered(context: Context, args: Args) -> bool:
     return args[0].startswith(ONCE) and context.once.knows(args[1])
 
 
-def _run(context: Context, args: Args) -> Reply:
+def _run(spec: CommandSpec, context: Context, args: Args) -> Reply:
     request_id, command = args[1], args[COMMAND_AT:]
     arguments = digest_of(context.db.index, command)
     if (first := context.once.first_reply(request_id, arguments)) is not None:
         return first[0]
     reply = context.call(command)
     if not is_null(reply):
-        context.once.remember(request_id, arguments, reply)
+        context.once.remember(
+            request_id, arguments, reply, context.tables.of(ShardTable).slot_for(spec.keys_of(command))
+        )
     return reply
 
 
@@ -54,7 +59,12 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
         is_due=None if is_due is None else lambda args: is_due(args[COMMAND_AT:]),
     )
     return wrapping(
-        ONCE, spec, _run, -(COMMAND_AT + 1), find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]), blocking=blocking
+        ONCE,
+        spec,
+        partial(_run, spec),
+        -(COMMAND_AT + 1),
+        find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]),
+        blocking=blocking,
     )
 
 

@@ -2,8 +2,8 @@
 
 In the log: REDAN.ONCE <id> <command> …, one RESP array. The name is REDAN.ONCE.GROWING if the command may need memory,
 so that it is refused in advance at maxmemory. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never enters the log:
-the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>. The gRPC and HTTP APIs build
-these commands from calls with a request id.
+the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>, and with shards <slot>. The
+gRPC and HTTP APIs build these commands from calls with a request id.
 
 Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
 even an error. Otherwise the first reply is returned and nothing changes.
@@ -17,7 +17,8 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants
-from kvservice.errors import NotAppliedError, ScriptStopped
+from kvservice.errors import NotAppliedError, RequestError, ScriptStopped
+from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.context import Context
@@ -29,6 +30,7 @@ from kvservice.state_machine.tables.request_ids import (
     digest_of,
     encode_kept_reply,
 )
+from kvservice.state_machine.tables.shards import ShardTable
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -46,11 +48,19 @@ def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
     return [name, request_id, *command]
 
 
-@command.internal(ANSWER, 4, "write", level=2)
+@command.internal(ANSWER, -4, "write", level=2)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
-    context.once.load(Answer(bytes(args[1]), bytes(args[2]), bytes(args[3])))
+    context.once.load(Answer(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:])))
     return OK
+
+
+def _slot_of(context: Context, spec: CommandSpec, command: Args) -> int:
+    shards = context.tables.of(ShardTable)
+    try:
+        return NO_SLOT if shards.plan is None else shards.slot_for(spec.keys_of(command))
+    except RequestError:
+        return NO_SLOT
 
 
 @command.derived
@@ -73,7 +83,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
             reply = context.call(command)
-        context.once.remember(request_id, arguments, reply)
+        context.once.remember(request_id, arguments, reply, _slot_of(context, spec, command))
         return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
 
     def run_scripted(context: Context, args: Args) -> Several:
@@ -82,13 +92,15 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []
+        slot = _slot_of(context, spec, command)
 
         def settle() -> tuple[Reply, list[Args]]:
             [reply] = replies
             if isinstance(reply, ErrorReply) and isinstance(reply.cause, (NotAppliedError, ScriptStopped)):
                 # The script had no effect, so a retry may run it.
                 return reply, []
-            return reply, [[ANSWER, request_id, arguments, encode_kept_reply(reply)]]
+            answer = [ANSWER, request_id, arguments, encode_kept_reply(reply)]
+            return reply, [answer if slot == NO_SLOT else [*answer, b"%d" % slot]]
 
         return Several([command], replies, None, [], settle)
 

@@ -24,7 +24,8 @@ from kvservice.commands.pubsub import HEAR, HEAR_NOT
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.protocol.encoding import encode_command
+from kvservice.keyspace.slots import slot_of
+from kvservice.protocol.encoding import encode_command, encode_resp2, encode_resp3
 from kvservice.protocol.glob import literal_start
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
@@ -32,6 +33,7 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.notifications import EVERY_KEY
+from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD, Subscriptions
 
 RETRY_SECONDS: Final = 0.2
@@ -91,6 +93,8 @@ class PubSub:
         table.on_report = self._report_applied
         table.on_forgotten = self._forgotten
         table.on_taken = self._snapshot_installed
+        self._shards = machine.tables.of(ShardTable)
+        self._shards.on_change.append(self._leave_moved_channels)
         machine.context.publish = self.publish
         machine.notifications.subscribed_prefixes = self._subscribed_prefixes
 
@@ -118,6 +122,26 @@ class PubSub:
             session.update_flags()
             self._report()
 
+    def _leave_moved_channels(self) -> None:
+        """Unsubscribe all clients from the shard channels whose slots this shard does not own, as Redis does."""
+        if self._shards.owned is None:
+            return
+        for name in [name for name in self._subscribers if name.startswith(SHARD)]:
+            if self._shards.owns(slot_of(name[1:])):
+                continue
+            self.send_messages()
+            for session in [*self._subscribers.get(name, ())]:
+                # A client that is unsubscribing itself is no longer counted, and gets its own reply.
+                requests = self._requests.get(session, ())
+                if any(not each.joins and each.kind == SHARD and name[1:] in each.names for each in requests):
+                    continue
+                self._remove(session, SHARD, name[1:])
+                self._change(name, -1)
+                session.update_flags()
+                push = [PushReply([LEAVING_WORDS[SHARD], name[1:], _count(session, SHARD)])]
+                session.push(encode_resp3(push) if session.protocol == 3 else encode_resp2(push))
+        self._timers.soon(self._report)
+
     def _begin(self, request: Request) -> Pending:
         subscribed, kind = request.session.subscribed_names, request.kind
         changed = [name for name in dict.fromkeys(request.names) if (kind + name in subscribed) != request.joins]
@@ -142,6 +166,9 @@ class PubSub:
         if not requests:
             del self._requests[request.session]
         request.pending.resolve(self._settle(request))
+        # The slot may have left while the request was on its way through the log.
+        if request.joins and request.kind == SHARD and not all(map(self._shards.owns, map(slot_of, request.names))):
+            self._leave_moved_channels()
 
     def _settle(self, request: Request) -> Several:
         """Carry out a request and return its replies."""

@@ -18,7 +18,7 @@ Reference: Redis ``tracking.c``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from sys import maxsize
@@ -37,6 +37,7 @@ from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.tracking_mode import MODE_OF_CACHING, ScriptReads, TrackingMode
+from kvservice.state_machine.tables.shards import ShardTable
 
 EVICTED_KEYS_MAX: Final = 2000
 """Keys that are invalidated in one event-loop turn to make room, in a few milliseconds."""
@@ -81,6 +82,8 @@ class Tracking:
         """Invalidations that wait for a client's replies. The session is held, so that it sends nothing new."""
         self._owed_bytes: dict[Session, int] = {}
         self._machine.on_replaced = self.forget_all
+        self._shards = self._machine.tables.of(ShardTable)
+        self._shards.on_move.append(self._slots_moved)
 
     # -- tracking clients ---------------------------------------------------------------------------------------------
 
@@ -239,6 +242,11 @@ class Tracking:
     def emptied(self, _db: Database) -> None:
         """Invalidate everything, because a database was flushed."""
         self.forget_all()
+
+    def _slots_moved(self, slots: Sequence[int]) -> None:
+        """Invalidate everything when slots leave. Finding their keys in the table would take too long."""
+        if not self._shards.owns(slots[0]):
+            self.forget_all()
 
     def forget_all(self) -> None:
         """Tell every tracking client to flush its whole cache."""

@@ -30,6 +30,7 @@ from kvservice.commands.internal import (
     notifications,
     request_ids,
     settings,
+    shard_moves,
     shard_plans,
     slot_sizes,
     transactions,
@@ -71,6 +72,7 @@ from kvservice.node.commands import (
     memory,
     sentinel,
     server,
+    shard_node,
     shard_status,
     slowlog,
     subscribing,
@@ -87,13 +89,13 @@ DATA_MODULES: Final = (
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
-    sentinel, node_transactions, subscribing, lock_waits, shard_status,
+    sentinel, node_transactions, subscribing, lock_waits, shard_node, shard_status,
 )  # fmt: skip
 # blocked_clients wraps the commands of blocked_request_ids, so it must come later.
 INTERNAL_MODULES: Final = (
     request_ids, transactions, txn, versions, blocked_request_ids, blocked_clients, feature_level, importing, settings,
     users, backups, debug_reads, cluster_reads, notifications, expired_fields, leases, locks, key_ranges,
-    shard_plans, slot_sizes,
+    shard_plans, shard_moves, slot_sizes,
 )  # fmt: skip
 GROUPS: Final[list[CommandGroup]] = [module.command for module in (*DATA_MODULES, *NODE_MODULES, *INTERNAL_MODULES)]
 

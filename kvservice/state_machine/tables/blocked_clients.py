@@ -174,6 +174,10 @@ class BlockedClientTable:
         """The number of keys that clients are blocked on."""
         return len(self._by_place)
 
+    def all(self) -> list[Wait]:
+        """Return the waits in log order."""
+        return [*self._waits.values()]
+
     def is_awaited(self, place: Place) -> bool:
         """Return whether a client is blocked on a key."""
         return place in self._by_place
@@ -251,12 +255,12 @@ class BlockedClientTable:
             self.due_ms = due_ms
             self.on_due()
 
-    def time_out(self, stamp_ms: int, once: RequestIdTable) -> None:
+    def time_out(self, stamp_ms: int, once: RequestIdTable, slot_for: Callable[[Sequence[bytes]], int]) -> None:
         """End the waits whose deadline is at or before ``stamp_ms``."""
         while self.due_ms <= stamp_ms:
             wait = self._waits[self._deadlines[0][1]]
             if wait.request_id and not once.knows(wait.request_id):
-                once.remember(wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY)
+                once.remember(wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY, slot_for(wait.keys))
             self._end_with_repetitions(wait, NULL_ARRAY)
 
     def refuse(self, name: bytes) -> None:

@@ -13,12 +13,14 @@ Reference: Raft thesis, section 6.3. It uses client sessions; calls here have no
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
 import google_crc32c
 
 from kvservice.errors import OutcomeUnknownError, RequestError
+from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
@@ -65,6 +67,13 @@ class Answer(NamedTuple):
     """Digest of database and command, and HAS_READS if nodes may differ in the reply."""
     reply: bytes
     """Encoded; empty if it was too long."""
+    slot: int = NO_SLOT
+    """With shards, the slot of the command's keys. The answer moves with it."""
+
+    @property
+    def record(self) -> tuple[bytes | int, ...]:
+        """The fields for a snapshot. Without a slot they are those that earlier versions read."""
+        return self[:3] if self.slot == NO_SLOT else self
 
     @property
     def cost(self) -> int:
@@ -75,7 +84,7 @@ class Answer(NamedTuple):
     def digest(self) -> int:
         """A checksum of all fields."""
         reply = b"" if self.arguments.endswith(HAS_READS) and len(self.arguments) > DIGEST_BYTES else self.reply
-        return int(google_crc32c.value(self.request_id + self.arguments + reply))
+        return int(google_crc32c.value(self.request_id + self.arguments + reply)) + self.slot - NO_SLOT
 
 
 class RequestIdTable:
@@ -83,6 +92,8 @@ class RequestIdTable:
 
     def __init__(self) -> None:
         self._answers: dict[bytes, Answer] = {}
+        self._by_slot: dict[int, dict[bytes, None]] = {}
+        """The ids of the answers that have a slot, oldest first."""
         self.bytes_used = 0
         self.digest = 0
         """Sum of the digests of all answers."""
@@ -90,6 +101,7 @@ class RequestIdTable:
     def take(self, other: RequestIdTable) -> None:
         """Replace the content with that of another table."""
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
+        self._by_slot = other._by_slot
 
     def __len__(self) -> int:
         return len(self._answers)
@@ -115,9 +127,9 @@ class RequestIdTable:
             raise reply.cause
         return (reply,)
 
-    def remember(self, request_id: bytes, arguments: bytes, reply: Reply) -> None:
+    def remember(self, request_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
         """Record the reply to a new request."""
-        self.load(Answer(request_id, arguments, encode_kept_reply(reply)))
+        self.load(Answer(request_id, arguments, encode_kept_reply(reply), slot))
 
     def load(self, answer: Answer) -> None:
         """Append an answer, and evict the oldest ones beyond the limits."""
@@ -125,10 +137,22 @@ class RequestIdTable:
         self._answers[answer.request_id] = answer
         self.bytes_used += answer.cost
         self.digest += answer.digest
+        if answer.slot != NO_SLOT:
+            self._by_slot.setdefault(answer.slot, {})[answer.request_id] = None
         while len(self._answers) > REQUESTS_MAX or self.bytes_used > BYTES_MAX:
-            oldest = self._answers.pop(next(iter(self._answers)))
-            self.bytes_used -= oldest.cost
-            self.digest -= oldest.digest
+            self._remove(next(iter(self._answers)))
+
+    def _remove(self, request_id: bytes) -> Answer:
+        answer = self._answers.pop(request_id)
+        self.bytes_used -= answer.cost
+        self.digest -= answer.digest
+        if answer.slot != NO_SLOT:
+            del self._by_slot[answer.slot][request_id]
+        return answer
+
+    def take_out(self, slots: Iterable[int]) -> list[Answer]:
+        """Remove and return the answers of some slots."""
+        return [self._remove(request_id) for slot in slots for request_id in [*self._by_slot.get(slot, ())]]
 
     def answers(self) -> list[Answer]:
         """Return all answers, oldest first; they never change."""

@@ -19,13 +19,14 @@ Reference: etcd's ``mod_revision``.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
 from kvservice.keyspace.listeners import Interest
+from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 if TYPE_CHECKING:
@@ -129,6 +130,21 @@ class VersionTable:
             if self.due_ms > stamp_ms:
                 return
             self._drop(oldest)
+
+    def forget_slots(self, slots: Container[int]) -> None:
+        """Drop the versions of the keys of some slots."""
+        for of_database in [*self._databases.values()]:
+            for noted in [noted for key, noted in of_database.keys.items() if slot_of(key) in slots]:
+                self._drop(noted)
+
+    @property
+    def last(self) -> int:
+        """The greatest version so far."""
+        return self._last
+
+    def continue_after(self, version: int) -> None:
+        """Issue only greater versions than one of another shard, from which keys have come."""
+        self._last = max(self._last, version)
 
     def forget_all(self) -> None:
         """Drop all versions. Future versions are still greater."""

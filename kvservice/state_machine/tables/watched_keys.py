@@ -15,13 +15,14 @@ Reference: Redis ``multi.c``, ``touchWatchedKey`` and ``isWatchedKeyExpired``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.listeners import Interest
+from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 if TYPE_CHECKING:
@@ -119,6 +120,13 @@ class WatchTable:
     def forget(self, names: Iterable[bytes]) -> None:
         """Remove watches, ignoring unknown names."""
         self._forget([name for name in names if name in self._watches])
+
+    def break_slots(self, slots: Container[int]) -> None:
+        """Break the watches of all keys of some slots, whether the keys exist or not."""
+        for place in [
+            (index, key) for key, names in self._names.items() if slot_of(key) in slots for index, _ in names
+        ]:
+            self.changed(*place)
 
     def forget_others(self, start: bytes, kept: bytes) -> None:
         """Remove the watches whose names start with ``start``, except those that start with a non-empty ``kept``."""

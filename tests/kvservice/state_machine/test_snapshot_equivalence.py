@@ -21,11 +21,15 @@ from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
+from tests.kvservice.state_machine.shard_entries import ShardEntries
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 START_MS = 1_700_000_000_000
-SEEDS = range(6)
+SHARD_SEEDS = (6, 7)
+"""These give the logs of shards 0 and 1. They are logs of their own, because shards refuse many other commands."""
+SEEDS = (*range(6), *SHARD_SEEDS)
 ENTRIES = 250
+SHARD_ENTRIES = 50
 FOLLOWED = 4
 """Each loaded machine is compared for so many entries; one in fifty for all that remain."""
 
@@ -87,9 +91,10 @@ def compared(seed):
     """Run one log; return which commands succeeded, and which tables changed while they had come from a snapshot."""
     running = Observed(Machine(TABLE, 3, Random))
     running.apply(START_MS, [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % NEWEST_LEVEL]])
-    entries, stamp_ms = Entries(running.machine, seed), START_MS
+    kind, count = (ShardEntries, SHARD_ENTRIES) if seed in SHARD_SEEDS else (Entries, ENTRIES)
+    entries, stamp_ms = kind(running.machine, seed), START_MS
     recent, lasting, used, before = deque(maxlen=FOLLOWED), [], Counter(), {}
-    for number in range(ENTRIES):
+    for number in range(count):
         loaded = loaded_from(running.machine)
         copy = Observed(replaced_by(loaded) if number % 3 == 2 else loaded)
         (recent if number % 50 else lasting).append((number, copy))

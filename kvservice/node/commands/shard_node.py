@@ -1,0 +1,28 @@
+"""REDAN.SHARD.NODE: what a shard that is about to give slots away must know of a node of their target (shards/mover).
+
+The reply is the node's ``fsync``, its number of databases, and the bytes that it can still take. These differ between
+nodes, so no entry of the log can answer them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.keyspace.values import INT64_MAX
+from kvservice.node.ports import ServerCall
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Plane
+
+NODE: Final = b"REDAN.SHARD.NODE"
+
+command = CommandGroup(plane=Plane.SERVER)
+
+
+@command.internal(NODE, 1, "fast", level=3)
+def _describe(call: ServerCall, _args: Args) -> Reply:
+    config = call.node.config
+    # A cache is always full, and makes room by evicting.
+    is_bounded = config.maxmemory and not config.maxmemory_policy.startswith("allkeys")
+    room_bytes = config.maxmemory - call.node.machine.memory.used_bytes if is_bounded else INT64_MAX
+    return [config.fsync.encode(), len(call.node.machine.databases), room_bytes]

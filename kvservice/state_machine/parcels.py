@@ -1,0 +1,162 @@
+"""The content of a parcel: what leaves a shard with some slots, and how the next shard loads it.
+
+Layout: a sequence of frames, each an 8-byte length and a msgpack array. The sequence is cut into chunks of
+``CHUNK_BYTES`` wherever that falls, so that no value is too long for a log entry. The frames are, in this order:
+
+    head        the number of databases that the keys need, the greatest key version so far, and whether the parcel is
+                the first for its target
+    library     a function library, and
+    script      a cached script, and
+    unplaced    answers to request ids from before there were slots to record: only in a first parcel
+    answers     answers to request ids of the slots
+    keys        a part of a slot, as in a snapshot (state_machine/snapshot)
+
+Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause.
+Leaves to the caller: ownership and epochs (commands/internal/shard_moves).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, cast
+
+import msgspec
+
+from kvservice.errors import PlanRefused
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.pausing import PIECE, each, paced, pause, pieces
+from kvservice.keyspace.slots import NO_SLOT
+from kvservice.keyspace.value_types import type_of
+from kvservice.keyspace.values import Value, cost_of
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.snapshot import Part, SnapshotLoader
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, Other, Plain, piece_of
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.request_ids import Answer
+from kvservice.state_machine.tables.scripts import Scripts
+from kvservice.state_machine.tables.versions import VersionTable
+from kvservice.structures import COLLECTIONS, Collection
+
+LENGTH_BYTES: Final = 8
+FRAME_BYTES: Final = 32 * 1024
+"""A frame of keys ends at this size: a few milliseconds of work, if it is made of small elements."""
+
+Frame = Sequence[Any]
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
+
+
+def take_out(context: Context, slots: Sequence[int], *, is_first: bool) -> list[bytes]:
+    """Remove the keys and the answers of some slots from the state; return them as chunks."""
+    chunks: list[bytes] = []
+    rest = bytearray()
+    for frame in paced(_frames(context, slots, is_first)):
+        encoded = _encode(frame)
+        rest += len(encoded).to_bytes(LENGTH_BYTES, "big")
+        rest += encoded
+        while len(rest) > CHUNK_BYTES:
+            chunks.append(bytes(rest[:CHUNK_BYTES]))
+            del rest[:CHUNK_BYTES]
+            pause()
+    return [*chunks, bytes(rest)]
+
+
+def _frames(context: Context, slots: Sequence[int], is_first: bool) -> Iterator[Frame]:
+    tables = context.tables
+    places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.values[slot]]
+    live = [(db, slot, keys) for db, slot in places if (keys := _live_keys(db, slot))]
+    databases = max([db.index + 1 for db, _slot, _keys in live], default=0)
+    yield "head", databases, tables.of(VersionTable).last, is_first
+    if is_first:
+        yield from (("library", record) for record in tables.of(Libraries).records())
+        yield from (("script", record) for record in tables.of(Scripts).records())
+        unplaced = [answer for answer in context.once.answers() if answer.slot == NO_SLOT]
+        yield from (("unplaced", some) for some in pieces(unplaced))
+    yield from (("answers", some) for some in pieces(context.once.take_out(slots)))
+    for db, slot, keys in live:
+        yield from _frames_of_slot(db, slot, keys)
+        for key in each(keys):
+            db.remove(slot, key)
+
+
+def _live_keys(db: Database, slot: int) -> list[bytes]:
+    """Remove the expired keys of a slot, and return the others. They are sorted, because their order is node-local."""
+    keys = sorted(db.values[slot])
+    expiry_times, stamp_ms = db.expiry_times(slot), db.clock.stamp_ms
+    expired = [key for key in each(keys) if expiry_times.get(key, stamp_ms + 1) <= stamp_ms] if expiry_times else []
+    for key in each(expired):
+        db.reclaim(key)
+    return [key for key in each(keys) if key in db.values[slot]] if expired else keys
+
+
+def _frames_of_slot(db: Database, slot: int, keys: list[bytes]) -> Iterator[Frame]:
+    values, expiry_times = db.values[slot], db.expiry_times(slot)
+    plain: Plain = {}
+    others: list[Other] = []
+    size_bytes = 0
+    for key in keys:
+        value = values[key]
+        rest: Iterator[Any] = iter(())
+        if type(value) in PLAIN:
+            plain[key] = cast("bytes | int", value)
+            size_bytes += cost_of(value)
+        else:
+            rest = _pieces_of(value)
+            plain[key] = None
+            others.append((key, type_of(value).code, next(rest)))
+            # Not the cost, which for a collection differs between nodes.
+            size_bytes += len(_encode(others[-1]))
+        following = next(rest, None)
+        if following is not None or len(plain) == PIECE or size_bytes >= FRAME_BYTES or key is keys[-1]:
+            yield "keys", db.index, slot, plain, [*map(expiry_times.get, plain)] if expiry_times else None, others
+            plain, others, size_bytes = {}, [], 0
+        while following is not None:
+            yield "keys", db.index, slot, {key: None}, None, [(key, type_of(value).code, following)]
+            following = next(rest, None)
+
+
+def _pieces_of(value: Value) -> Iterator[Any]:
+    """Yield a frozen value; a collection in as many pieces as it needs."""
+    if type(value) not in COLLECTIONS:
+        yield type_of(value).frozen(value)
+        return
+    collection, first = cast("Collection", value), 0
+    while first < len(collection):
+        items = piece_of(collection, first, PIECE)
+        first += len(items)
+        yield [collection.encoding, items]
+
+
+def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> None:
+    """Load a parcel. Raise PlanRefused, before anything has changed, if this node has too few databases for it."""
+    tables, frames = context.tables, paced(_decoded(chunks))
+    _head, databases, last_version, is_first = next(frames)
+    if databases > len(context.databases):
+        raise PlanRefused(f"the slots have keys in database {databases - 1}; start with --databases {databases}")
+    tables.of(VersionTable).continue_after(last_version)
+    # Another shard's first parcel may have come before this one, and clients may have changed things since.
+    is_new = is_first and not has_slots
+    if is_new:
+        tables.of(Libraries).clear()
+    loader = SnapshotLoader(context.databases, context.once, tables)
+    for kind, *fields in frames:
+        if kind == "keys":
+            loader.load_parts([cast("Part", fields)])
+        elif kind == "answers" or (kind == "unplaced" and is_new):
+            for answer in map(Answer._make, fields[0]):
+                if not context.once.knows(answer.request_id):
+                    context.once.load(answer)
+        elif kind == "script":
+            tables.of(Scripts).load(fields[0])
+        elif kind == "library" and is_new:
+            tables.of(Libraries).load(fields[0])
+
+
+def _decoded(chunks: Iterable[bytes]) -> Iterator[Frame]:
+    rest = bytearray()
+    for chunk in paced(chunks):
+        rest += chunk
+        while len(rest) >= (end := LENGTH_BYTES + int.from_bytes(rest[:LENGTH_BYTES], "big")):
+            yield _decode(rest[LENGTH_BYTES:end])
+            del rest[:end]
