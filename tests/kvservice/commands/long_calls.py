@@ -91,6 +91,8 @@ IN_ANY_ORDER = [
     "ZSCAN zset 0 COUNT 100000",
     "ZRANDMEMBER zset 100000 WITHSCORES",
 ]
+NEWER = [f"{name} hash FIELDS {SIZE} {NAMES}" for name in ("HTTL", "HPTTL", "HEXPIRETIME", "HPEXPIRETIME")]
+"""Reads that the installed redis-server may lack."""
 BY_CHANCE = ["HRANDFIELD hash -2100", "SRANDMEMBER set 2100", "ZRANDMEMBER zset 2100 WITHSCORES"]
 
 

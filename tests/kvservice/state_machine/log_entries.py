@@ -40,7 +40,7 @@ LISTS, SORTED_SETS, STREAM, STRINGS = (b"l1", b"l2", b"l3"), (b"z1", b"z2"), b"x
 NEED_A_VALUE = (
     "LSET l1 0 e", "PFADD h e", "PFDEBUG TODENSE h", "XCLAIM x g c 0 0-1", "XAUTOCLAIM x g c 0 0", "XGROUP SETID x g 0",
     "XGROUP DESTROY x g", "XGROUP CREATECONSUMER x g d", "XGROUP DELCONSUMER x g d", "XSETID x 1800000000000",
-    "RENAMENX a c", "RENAME b c", "GEORADIUSBYMEMBER none m 1 km",
+    "RENAMENX a c", "RENAME b c", "GEORADIUSBYMEMBER none m 1 km", "XCFGSET x IDMP-DURATION 10",
 )  # fmt: skip
 """Calls of commands whose generated arguments seldom succeed."""
 VALUES = (

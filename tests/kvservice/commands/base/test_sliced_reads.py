@@ -23,11 +23,11 @@ from kvservice.protocol.session import Session
 from kvservice.structures import Set
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_SERVER, Oracle
-from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, SIZE, filling, short
+from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, NEWER, SIZE, filling, short
 
 
 def test_every_read_with_long_replies_is_tried() -> None:
-    tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER}
+    tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER + NEWER}
     assert tried == {spec.name for spec in TABLE.specs if spec.start is not None}
     assert not any(spec.is_quick or spec.is_write for spec in TABLE.specs if spec.start), "the runner times each alone"
 
@@ -76,12 +76,12 @@ def test_a_long_reply_is_that_of_redis(filled: InProcess, redis: Oracle, line: s
 def test_a_long_reply_has_what_was_there_when_it_began(filled: InProcess) -> None:
     ours = InProcess()
     ours.send(filling())
-    replies = {line: started(ours, line) for line in IN_ORDER + IN_ANY_ORDER}
+    replies = {line: started(ours, line) for line in IN_ORDER + IN_ANY_ORDER + NEWER}
     for key in ("zset", "zset2", "zeros", "lex", "geo"):
         ours.say(f"ZREMRANGEBYRANK {key} 9 1500")
     for line in (
         "HSET hash m5 other", "HDEL hash m6", "LSET list 500 1", "LTRIM heavy 9 99", "SPOP set 1500", "SPOP set2 1500",
-        "SADD ints 9", "XDEL stream 300-1", "XADD stream 9999-0 f v",
+        "SADD ints 9", "XDEL stream 300-1", "XADD stream 9999-0 f v", "HEXPIRE hash 9 FIELDS 1 m77",
     ):  # fmt: skip
         ours.say(line)
     for line, reply in replies.items():
@@ -95,7 +95,7 @@ def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
     return session
 
 
-@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + NEWER, ids=short)
 def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled: InProcess, line: str) -> None:
     def made(session: Session, reply: Reply) -> Reply:
         if not isinstance(reply, LongReply):
@@ -118,7 +118,7 @@ def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled:
     assert (type(values), values) == (type(whole), whole)
 
 
-@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + BY_CHANCE, ids=short)
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + NEWER + BY_CHANCE, ids=short)
 def test_no_piece_has_much_of_a_reply(filled: InProcess, line: str) -> None:
     lengths = [len(piece) for piece in started(filled, line).pieces]
     assert max(lengths) < SIZE // 2
