@@ -199,3 +199,7 @@ def _claims_of(table: ShardTable) -> Iterator[Claim]:
             end = start + len([*same])
             yield Claim(start, end - 1, table.number, epoch)
             start = end
+    if (parcel := table.outbox) is not None:
+        for _gap, adjacent in groupby(enumerate(parcel.slots), lambda pair: pair[1] - pair[0]):
+            slots = [slot for _place, slot in adjacent]
+            yield Claim(slots[0], slots[-1], parcel.target, parcel.epoch)

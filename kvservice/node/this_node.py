@@ -129,6 +129,7 @@ class ThisNode:
             goal_version=0 if plan is None else plan.goal_version,
             is_at_goal=table.is_at_goal,
             slots=SLOTS if table.owned is None else table.owned.count(1),
+            outbox_slots=0 if table.outbox is None else len(table.outbox.slots),
             members=tuple(self.group.members()),
             leader=consensus.leader_id or "",
             term=consensus.term,

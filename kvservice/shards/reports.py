@@ -39,6 +39,7 @@ class Reports:
         self._ticks = 0
         self._sent_claims: list[Claim] = []
         self._sent_state: object = None
+        self._outbox_epoch, self._outbox_since_s = 0, 0.0
         self._is_asking = False
         links.on_opened.append(self._opened)
         links.on(REPORT, self._reported)
@@ -47,6 +48,11 @@ class Reports:
     def tick(self) -> None:
         """Send what is due."""
         self._ticks += 1
+        now_s, parcel = self._replica.timers.now(), self._table.outbox
+        epoch = 0 if parcel is None else parcel.epoch
+        if parcel is None or epoch != self._outbox_epoch:
+            self._outbox_epoch, self._outbox_since_s = epoch, now_s
+        self._map.outbox_seconds = now_s - self._outbox_since_s
         if self._ticks % REPORT_TICKS == 0:
             self._sent_state = None
             self._ask_leader()

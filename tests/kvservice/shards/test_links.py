@@ -11,7 +11,7 @@ from kvservice.errors import OutcomeUnknownError, ShardUnreachable
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import OK
 from kvservice.shards.link import CLAIMS, PUBLISHED
-from kvservice.state_machine.shard_plan import ShardState
+from kvservice.state_machine.shard_plan import HOME_SLOT, ShardState
 from tests.kvservice.fake_node import texts
 from tests.kvservice.shards.fake_shards import Network, Node
 
@@ -93,6 +93,35 @@ def test_a_node_that_is_of_no_use_is_left(network: Network, fault: str) -> None:
     assert link.is_closed
 
 
+@pytest.mark.parametrize(("silent", "reached"), [(set(), "c"), ({"c:1"}, "f")])
+def test_a_follower_sends_a_dialer_to_its_leader_if_that_can_be_reached(network: Network, silent, reached) -> None:
+    two, follower = network.nodes["c:1"], network.add(2, "two", "f:1")
+    follower.table.take(two.table)
+    follower.node.is_leader, follower.node.leader_id = False, "c"
+    two.members = follower.members = two.members + follower.members
+    network.run(2)
+    network.silent = silent
+    network.dialed.clear()
+    network.home.shards.links.to(2).close("a test")
+    network.run(8)
+    assert network.home.shards.links.to(2).name == reached
+    assert "f:1" in network.dialed
+
+
+def test_a_slot_in_an_outbox_is_the_target_s_on_every_map(network: Network) -> None:
+    one = network.nodes["b:1"]
+    network.set_goal(bytes([1]) + ALL_AT_HOME[1:], 0, 1, 2)
+    # Shard 1 answers the mover's question, and then takes no parcel.
+    ask = network.home.shards.calls.ask
+    network.home.shards.calls.ask = lambda *call: None if network.home.table.outbox else ask(*call)
+    network.run(4)
+    assert not one.table.owned[0]
+    assert [node.map.owner_of(0) for node in network.nodes.values()] == [1, 1, 1]
+    report = one.map.report_of(0)
+    assert (report.outbox_slots, report.is_at_goal, report.outbox_seconds > 0) == (1, False, True)
+    assert not one.table.plan.is_done
+
+
 def test_the_number_of_an_active_shard_cannot_be_taken(network: Network) -> None:
     second = network.add(1, "another", "d:1")
     network.run(2)
@@ -137,6 +166,14 @@ def test_a_plan_is_not_done_while_a_shard_has_not_reported_that_it_is_at_this_go
     network.nodes["c:1"].node.is_leader = True
     network.run(1)
     assert network.home.table.plan.is_done
+
+
+def test_the_maps_follow_a_move(network: Network) -> None:
+    goal = bytes(0 if slot == HOME_SLOT or slot > 600 else 1 + slot % 2 for slot in range(SLOTS))
+    network.set_goal(goal, 0, 1, 2)
+    network.run(5)
+    assert network.home.table.plan.is_done
+    assert all(node.map.owners == goal for node in network.nodes.values())
 
 
 def test_shards_are_forgotten_when_the_rules_are_turned_off() -> None:
