@@ -243,8 +243,7 @@ static PyObject *reply_of_table(lua_State *L, Host *host, int depth) {
         if (lua_objlen(L, -1) == 2 && !memcmp(lua_tostring(L, -1), "OK", 2)) return Py_NewRef(helper(host, OK_REPLY));
         return apply_helper(host, STATUS_TYPE, pop_bytes(L, host));
     }
-    /* The addition drops the sign of a zero, as lupa does. */
-    if (push_field(L, DOUBLE_FIELD, LUA_TNUMBER)) return PyFloat_FromDouble(lua_tonumber(L, -1) + 0.0);
+    if (push_field(L, DOUBLE_FIELD, LUA_TNUMBER)) return PyFloat_FromDouble(lua_tonumber(L, -1));
     if (push_field(L, BIG_NUMBER_FIELD, LUA_TSTRING)) return pop_bytes(L, host);
     if (push_field(L, VERBATIM_FIELD, LUA_TTABLE) && push_field(L, FORMAT_FIELD, LUA_TSTRING)) {
         lua_pop(L, 1);

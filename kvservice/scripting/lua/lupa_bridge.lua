@@ -116,6 +116,8 @@ local function add_table(value, parts, count, depth)
     kind, content = 'status', rawget(value, 'ok')
   elseif type(rawget(value, 'double')) == 'number' then
     kind, content = 'double', rawget(value, 'double')
+    -- lupa would pass a negative zero as the integer 0.
+    content = content == 0 and 1 / content < 0 and '-0' or content
   elseif type(rawget(value, 'big_number')) == 'string' then
     kind, content = 'value', rawget(value, 'big_number')
   end

@@ -52,3 +52,8 @@ def test_the_version_follows_the_feature_level(engine):
     for level, expected in (2, [b"7.2.5", 0x070205]), (3, [b"7.4.5", 0x070405]):
         engine.set_level(level)
         assert answer(engine, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}") == expected
+
+
+def test_a_double_keeps_the_sign_of_its_zero(engine):
+    assert repr(answer(engine, "return {{double = 0}, {double = 1 / -math.huge}}")) == "[0.0, -0.0]"
+    assert repr(answer(engine, "redis.setresp(3) return redis.call('ZSCORE')", lambda *_call: -0.0)) == "-0.0"

@@ -28,7 +28,6 @@ LEFT_OUT = {
     r"XGROUP .* ENTRIESREAD [1-9]": "Redis 8 limits it to the number of entries added",
     r"SCAN (?!.*COUNT 100$)": "a smaller count may end the scan early, by chance",
     r"SORT.* BY ": "what is not sorted has the order of a table",
-    r"ZINCRBY \S* -0 |ZADD .*INCR.* -0 ": "a script that returns the double -0 loses its sign in Redan",
 }
 LEFT_OUT_FOR_VALKEY = {
     r"P?EXPIRE": "Valkey reports a deadline in the past as expired, Redis as del",
