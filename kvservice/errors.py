@@ -17,6 +17,7 @@ Tree::
     │   ├── LeaseNotFound       the lease has ended, or never existed
     │   ├── LeaseFull           the lease has the maximum number of keys or locks
     │   ├── CrossSlot           with shards, the keys are in different slots
+    │   ├── NotWithShards       a cluster with shards does not support the command in this form
     │   ├── PlanRefused         the plan of the shards cannot be changed in this way now
     │   └── ScriptMissing       no script with this digest
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
@@ -219,6 +220,13 @@ class CrossSlot(RequestError):
     resp_prefix = "CROSSSLOT"
     reason = "CROSS_SLOT"
     default_text = "Keys in request don't hash to the same slot"
+
+
+class NotWithShards(RequestError):
+    """A cluster with shards does not support the command in this form, or not while slots are moving."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "NOT_WITH_SHARDS"
 
 
 class PlanRefused(RequestError):

@@ -66,7 +66,7 @@ def _no_keys(_args: Args) -> Args:
 @command(
     "spublish shardchannel message", "pubsub loading stale fast", keys="not_key", since="7.0.0", level=2,
     positions=ONE_KEY, complexity="O(N+M) where N is the number of subscribers and M the number of patterns",
-    find_keys=_no_keys, access="write", channels=slice(1, 2),
+    find_keys=_no_keys, slot_keys=lambda args: args[1:2], access="write", channels=slice(1, 2),
 )  # fmt: skip
 def spublish(ctx: Context, args: Args) -> Reply:
     """Sends a message to a channel of a shard."""

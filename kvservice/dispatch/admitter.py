@@ -31,6 +31,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
+from kvservice.state_machine.slot_check import refusal_of_slots
 
 
 class Admitter:
@@ -83,6 +84,8 @@ class Admitter:
             # and a removed node would publish nothing.
             is_removed = status.refusal is not None and status.refusal.closes_connection
             error = status.refusal if is_removed else replica.divergence.refusal
+        if error is None and replica.machine.shards.owned is not None:
+            error = refusal_of_slots(spec, args)
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:

@@ -148,7 +148,7 @@ def _may_be_batched(spec: CommandSpec) -> bool:
     if spec.blocking is not None:
         # The pops and moves, except those that count their keys.
         return keys.first == 1 and spec.find_keys is None and spec.blocking.waits is None
-    is_keyed = keys.first == 1 and keys.last in (1, -1) and spec.find_keys is None
+    is_keyed = keys.first == 1 and keys.last in (1, -1) and spec.find_keys is None and spec.slot_keys is None
     return is_keyed and spec.takes_fast_path and spec.needs_leader and len(spec.name) <= NAME_BYTES_MAX
 
 

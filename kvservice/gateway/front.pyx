@@ -455,7 +455,9 @@ cdef class Front:
         return length
 
     cdef inline bint _is_admitted(self, Transport transport, const Command* command) noexcept:
-        """Return whether the client's WATCH and ACL rules allow the fast path. If not, the Connection decides."""
+        """Return whether the client's WATCH, its ACL rules and the slot allow the fast path."""
+        if self._fast_path.owned is not None and not self._fast_path.is_here(command):
+            return False
         if command.kind == TRANSACTION and transport._is_watching:
             return False
         return transport._prefixes is None or self._is_allowed(transport._prefixes, command)

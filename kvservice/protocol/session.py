@@ -69,6 +69,9 @@ class Session:
     """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
     skips_slow_log = False
     """Whether the commands are left out of the slow log, as the bounded scans of the HTTP API are."""
+    slot = -1
+    """With shards, the slot of the keys that the client has watched, or queued since MULTI; -1 if there are none. It
+    keeps its value until the next WATCH or MULTI begins anew."""
     on_script_reads: Callable[[ScriptReads], None] | None = None
     """Takes the keys that the pending scripts have read, before their replies are delivered; None if not tracked."""
 

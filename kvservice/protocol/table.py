@@ -166,6 +166,9 @@ class CommandSpec:
     categories: frozenset[str] = frozenset()
     plane: Plane = Plane.DATA
     find_keys: KeyFinder | None = None
+    slot_keys: KeyFinder | None = None
+    """With shards, returns the keys that decide where it runs, if those are not its keys (state_machine/slot_check).
+    It raises NotWithShards for a call that no shard may run."""
     quick: bool | None = None
     """Whether the cost depends only on the size of the command itself. None: as the flag ``fast`` says."""
     check_growth: GrowthCheck | None = None
@@ -278,6 +281,10 @@ class CommandSpec:
             return ()
         last = key_spec.last if key_spec.last >= 0 else len(args) + key_spec.last
         return args[key_spec.first : last + 1 : key_spec.step]
+
+    def slot_keys_of(self, args: Args) -> Sequence[bytes]:
+        """Return the keys whose slot decides on which shard the command runs."""
+        return self.keys_of(args) if self.slot_keys is None else self.slot_keys(args)
 
     def level_for(self, args: Args) -> int:
         """Return the feature level that the command needs with these arguments."""

@@ -30,6 +30,7 @@ cdef class FastPath:
     cdef double _log_factor
     cdef uint32_t _decay_minutes
     cdef SpecTable calls
+    cdef bytearray owned  # ``ShardTable.owned`` as of ``begin``; None without shards
     cdef Tally ran  # the commands that ``run`` has run; whoever counts them resets it
     cdef const char* stopped_at  # where ``run`` stopped within a transaction, else NULL; whoever reads it resets it
     cdef bytes begun_reply  # the replies of that transaction up to there
@@ -39,6 +40,8 @@ cdef class FastPath:
     cdef int finish(self) except -1
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
     cdef int _run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
+    cdef bint is_here(self, const Command* command) noexcept
+    cdef int _slot_of(self, const Command* command) noexcept
     cdef bint _transact(self, const Command* whole, Buffer* out, int protocol) except -1
     cdef bint _write_atomically(self, const Command* whole, int protocol) except -1
     cdef bint _read_atomically(self, const Command* whole, int protocol) except -1

@@ -9,10 +9,12 @@ the cache misses overlap, which saves a third of the time.
 
 Guarantees: the same replies, state and accounting as the Python fallbacks. Unusual cases are left to Python: the caller
 learns where the fast path stopped, or `Database.set` is called (the first key of a slot, large slots, expiry times).
-Leaves to the caller: reads of a key that has expired by the wall clock but not yet in the log, and all other commands.
+Leaves to the caller: reads of a key that has expired by the wall clock but not yet in the log, commands that
+state_machine/slot_check may refuse, and all other commands.
 """
 
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GET_ITEM
 from cpython.long cimport PyLong_AsLongLong, PyLong_CheckExact
@@ -83,6 +85,7 @@ cdef extern from *:
 
 cdef enum:
     GROUP = 64
+    NO_SLOT = -1  # also for keys in several slots
     NO_USE = -1  # instead of the wall clock time: do not update LRU or LFU data
 
 cdef size_t OUT_BYTES_MAX = 1024 * 1024
@@ -141,6 +144,8 @@ cdef class FastPath:
         self._now_ms = now_ms
         self._stamp_ms = stamp_ms
         self.hits = self.misses = 0
+        if self.calls is not None:
+            self.owned = self.calls.shards.owned
         self._pending = nothing_pending()
         self._access = db.access if wall_clock_ms != NO_USE else None
         if self._access is not None:
@@ -223,10 +228,48 @@ cdef class FastPath:
 
         If the first of the others is a transaction with writes, a part of it may have run: see ``stopped_at``.
         """
-        cdef int at, done = self._run(commands, count, out, protocol)
+        cdef int at, done
+        if self.owned is not None:
+            for at in range(count):
+                if not self.is_here(&commands[at]):
+                    count = at
+                    break
+        done = self._run(commands, count, out, protocol)
         for at in range(done):
             note(&self.ran, commands[at].spec)
         return done
+
+    cdef bint is_here(self, const Command* command) noexcept:
+        """Return whether a command passes the check of state_machine/slot_check. Only if ``owned`` is not None."""
+        cdef int slot = self._slot_of(command)
+        return slot != NO_SLOT and PyByteArray_AS_STRING(self.owned)[slot]
+
+    cdef int _slot_of(self, const Command* command) noexcept:
+        """Return the slot of all keys of a command or transaction, or NO_SLOT."""
+        cdef Keys keys
+        cdef Command inner
+        cdef int slot = NO_SLOT, found
+        if command.kind == GET or command.kind == SET:
+            return slot_at(command.key, command.key_size)
+        if command.kind == TRANSACTION:
+            inner.end = command.text
+            for _ in range(command.text_size):
+                cut_again(inner.end, command.end, &self.calls.specs, &inner)
+                found = self._slot_of(&inner)
+                if found == NO_SLOT or (slot != NO_SLOT and found != slot):
+                    return NO_SLOT
+                slot = found
+            return slot
+        if command.kind != MGET and self.calls.specs.specs[command.spec].may_wait:
+            # The keys of XREADGROUP have no fixed positions.
+            return NO_SLOT
+        begin_keys(&keys, command, &self.calls.specs)
+        while next_key(&keys):
+            found = slot_at(keys.key, keys.key_size)
+            if slot != NO_SLOT and found != slot:
+                return NO_SLOT
+            slot = found
+        return slot
 
     cdef int _run(self, const Command* commands, int count, Buffer* out, int protocol) except -1:
         cdef unsigned[GROUP] slots
@@ -365,6 +408,8 @@ cdef class FastPath:
         cdef int count = 0, place
         while count < GROUP and cut(at, end, &ANY_SET, &commands[count]) == SET:
             slots[count] = slot_at(commands[count].key, commands[count].key_size)
+            if self.owned is not None and not PyByteArray_AS_STRING(self.owned)[slots[count]]:
+                break
             redan_prefetch(<const char*>list_item(<PyObject*>self._values, slots[count]) + 16)
             at = commands[count].end
             count += 1

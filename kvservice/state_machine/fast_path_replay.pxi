@@ -14,6 +14,7 @@ cdef class Replayer:
     cdef object _run_in_python
     cdef SpecTable _calls
     cdef dict _known  # LoggedCommand by name
+    cdef bytearray _owned  # ``ShardTable.owned``, which only a command without keys replaces
 
     def __init__(self, machine, run_in_python):
         # run_in_python(db, commands): applies commands of any kind, and returns the database selected last.
@@ -28,12 +29,14 @@ cdef class Replayer:
         cdef const char* at = first + start
         cdef const char* end = first + PyBytes_GET_SIZE(payload)
         cdef const char* paused_at = at
+        cdef const char* stored
         cdef Command command
         cdef list args
         machine = self._machine
         # Of older entries, only the leading SETs of database 0 run here, so that they replay as released. There, SET's
         # function marks its key as ready for blocked clients, and a command may leave another database selected.
         cdef bint is_corrected = machine.tables.level >= CORRECTED_LEVEL
+        self._owned = self._calls.shards.owned
         budget = machine.replies
         left, budget.left = budget.left, -1
         try:
@@ -42,13 +45,16 @@ cdef class Replayer:
                     paused_at = at
                     pause()
                 if (is_corrected or not db) and cut(at, end, &ANY_SET, &command) == SET:
-                    at = _store(machine.databases[db], at, end)
-                    continue
+                    stored = _store(machine.databases[db], self._owned, at, end)
+                    if stored > at:
+                        at = stored
+                        continue
                 args = _arguments_at(&at, end) if is_corrected else None
                 if args is None:
                     break
                 if not self._run(machine.databases[db], args):
                     db = self._run_in_python(db, [args])
+                    self._owned = self._calls.shards.owned
         finally:
             budget.left = left
         self._add_to_digest()
@@ -58,7 +64,11 @@ cdef class Replayer:
         """Apply a command; False, with nothing changed, if it is left to Python."""
         cdef LoggedCommand known = self._simple(args)
         if known is not None:
+            if self._owned is not None and self._owned_slot(known, args) == NO_SLOT:
+                return False
             self._apply(database, known, args)
+            if not known.first_key:
+                self._owned = self._calls.shards.owned
         elif not self._transact(database, args):
             return False
         if self._calls._waits.ready:
@@ -68,6 +78,7 @@ cdef class Replayer:
     cdef bint _transact(self, object database, list args) except -1:
         """Apply a REDAN.EXEC that ends no watch and holds only simple commands; False for any other command."""
         cdef Py_ssize_t at = 2, after
+        cdef int slot = NO_SLOT, found
         cdef list inside = [], one
         cdef LoggedCommand known
         if args[0] not in (b"REDAN.EXEC.GROWING", b"REDAN.EXEC") or len(args) < 2 or args[1]:
@@ -78,6 +89,11 @@ cdef class Replayer:
             known = self._simple(one) if one else None
             if known is None:
                 return False
+            if self._owned is not None:
+                found = self._owned_slot(known, one)
+                if found == NO_SLOT or (slot != NO_SLOT and found != slot):
+                    return False
+                slot = found
             inside.append((known, one))
             at = after
         ready_keys = self._calls._ready_keys
@@ -87,7 +103,21 @@ cdef class Replayer:
                 self._apply(database, known, one)
         finally:
             ready_keys.depth -= 1
+        self._owned = self._calls.shards.owned
         return True
+
+    cdef int _owned_slot(self, LoggedCommand known, list args) except -2:
+        """Return the slot of a command's keys; NO_SLOT if state_machine/slot_check has to decide whether it runs."""
+        cdef Py_ssize_t at = known.first_key
+        cdef Py_ssize_t last = known.last_key if known.last_key >= 0 else len(args) + known.last_key
+        cdef int slot = NO_SLOT, found
+        while 0 < at <= last and at < len(args):
+            found = slot_at(PyBytes_AS_STRING(args[at]), PyBytes_GET_SIZE(args[at]))
+            if slot != NO_SLOT and found != slot:
+                return NO_SLOT
+            slot = found
+            at += known.key_step
+        return slot if slot != NO_SLOT and PyByteArray_AS_STRING(self._owned)[slot] else NO_SLOT
 
     cdef int _apply(self, object database, LoggedCommand known, list args) except -1:
         if known.is_skipped:
@@ -120,9 +150,10 @@ cdef class Replayer:
         return known if known.is_simple and known.spec.count_min <= len(args) <= known.spec.count_max else None
 
 
-cdef const char* _store(object database, const char* at, const char* end) except NULL:
-    """Run the next few SETs without options; return where the next command begins."""
+cdef const char* _store(object database, bytearray owned, const char* at, const char* end) except NULL:
+    """Run the next few SETs without options, up to one of a foreign slot; return where the next command begins."""
     cdef FastPath path = FastPath.__new__(FastPath)
+    path.owned = owned
     path.begin(database, 0, 0, NO_USE)
     try:
         return path.store(at, end)

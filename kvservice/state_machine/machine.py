@@ -31,10 +31,12 @@ from kvservice.state_machine.digest import ChainState, StateDigests
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
 from kvservice.state_machine.same_slots import have_same
+from kvservice.state_machine.slot_check import checked_slot
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.speculation import Speculations
 from kvservice.state_machine.tables.notifications import Notifications
 from kvservice.state_machine.tables.registry import StateTables
+from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
@@ -42,6 +44,8 @@ from replication.feature_level import OLDEST_LEVEL
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """None if the compiled modules are not built."""
+UNCHECKED: Final = (Mode.NODE, Mode.DELEGATED)
+"""The modes in which the caller has checked the slot, or the command uses no key. So it is with DRAFT."""
 
 
 class Machine:
@@ -61,6 +65,7 @@ class Machine:
         self.once = self.context.once
         self.replies = self.context.replies
         self.tables = self.context.tables
+        self.shards = self.tables.of(ShardTable)
         self._watches = self.tables.of(WatchTable)
         self._versions = self.tables.of(VersionTable)
         self.notifications = Notifications(self.context)
@@ -288,6 +293,7 @@ class Machine:
         written: list[Reply] = []
         is_top_level = mode is TOP_LEVEL or mode is SLICED
         speculations = self.speculations if mode is TOP_LEVEL or mode is NESTED else None
+        shards = self.shards
         for spec, args in zip(each_spec, commands, strict=False):
             # Once the reply budget is used up, reads are refused. Writes are in the log and must run.
             if budget.left < 0 and is_top_level and spec.needs_leader and not spec.is_write:
@@ -295,6 +301,9 @@ class Machine:
                 continue
             function: Any = spec.start if mode is SLICED else spec.begin if mode is WALK else spec.run
             try:
+                # Any command may have changed the table. A wrapper is checked as a whole before it runs anything.
+                if shards.owned is not None and mode not in UNCHECKED:
+                    checked_slot(shards, spec, args)
                 # A long write may have run speculatively before it was proposed.
                 if speculations and (result := speculations.commit(spec, context, args)):
                     [reply] = result

@@ -144,11 +144,13 @@ cdef class LoggedCommand:
     cdef object _kept
     cdef bint is_simple
     cdef bint is_skipped
+    cdef Py_ssize_t first_key, last_key, key_step  # ``first_key`` is 0 unless the positions decide the slot
 
 
 cdef class SpecTable:
     cdef Specs specs
     cdef object _context
+    cdef object shards
     cdef object _error_reply
     cdef list _failures
     cdef object _ready_keys

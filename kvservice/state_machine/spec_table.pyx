@@ -375,6 +375,8 @@ cdef class LoggedCommand:
         # ``Machine.call`` takes further steps for the other commands.
         self.is_simple = command.takes_fast_path and command.inside is None
         self.is_skipped = command.needs_leader and not command.is_write
+        if command.find_keys is None and command.slot_keys is None:
+            self.first_key, self.last_key, self.key_step = command.keys.first, command.keys.last, command.keys.step
 
 
 cdef class SpecTable:
@@ -387,6 +389,7 @@ cdef class SpecTable:
         cdef unsigned place
         cdef bytes name
         self._context = machine.context
+        self.shards = machine.shards
         self._error_reply = machine.error_reply
         self._failures = machine.failures
         self._ready_keys = machine.ready_keys

@@ -78,6 +78,7 @@ class Fields(TypedDict, total=False):
     quick: bool
     begin: Callable[[Any, Args], Walk | None]
     needs_order: bool
+    slot_keys: KeyFinder
     checked_as: CheckedAs
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 
-from kvservice.errors import RequestError
+from kvservice.errors import NotWithShards, RequestError
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, Handler, flags
 from kvservice.state_machine.context import Context
@@ -78,6 +78,20 @@ class Inside:
         commands = self._cut(args)
         keys = [spec.keys_of(command) for spec, command in zip(self._specs_for(commands), commands, strict=True)]
         return [*self._other_keys(args), *chain.from_iterable(keys)]
+
+    def slot_keys_of(self, args: Args) -> Sequence[bytes]:
+        """Like ``keys_of``, for the keys that decide the shard. Raise NotWithShards."""
+        commands = self._cut(args)
+        keys = [*self._other_keys(args)]
+        for spec, command in zip(self._specs_for(commands), commands, strict=True):
+            try:
+                keys += spec.slot_keys_of(command)
+            except NotWithShards:
+                raise
+            except RequestError:
+                # A malformed command fails by itself, and must not hide the keys of the others.
+                continue
+        return keys
 
     def level_of(self, args: Args) -> int:
         """Return the highest feature level of the commands inside."""
@@ -159,7 +173,7 @@ def transaction_fields(
     inside = Inside(table, cut, other_keys)
     return {
         "find_keys": inside.keys_of, "check_growth": inside.check_growth, "find_level": inside.level_of, "inside": cut,
-        "level": 2, "counts_as": table.by_name[b"EXEC"],
+        "slot_keys": inside.slot_keys_of, "level": 2, "counts_as": table.by_name[b"EXEC"],
     }  # fmt: skip
 
 

@@ -10,13 +10,13 @@ Reference: the Redis command pages of the generic and server groups. Expiry is i
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, cast
+from typing import Final, NoReturn, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import renaming
 from kvservice.commands.generic.many_keys import ManyKeys
-from kvservice.errors import RequestError
+from kvservice.errors import NotWithShards, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC, WHOLE
 from kvservice.keyspace.pausing import each, pieces
@@ -27,6 +27,8 @@ from kvservice.keyspace.values import STRING_TYPES, Value
 from kvservice.protocol.reply import OK, Reply, Status
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import check_no_moves
+from kvservice.state_machine.tables.shards import ShardTable
 from persistence.compiled import load
 
 _compiled: Final = load("kvservice.state_machine.fast_path")
@@ -281,6 +283,7 @@ def db_size(ctx: Context, _args: Args) -> Reply:
 def flush_db(ctx: Context, args: Args) -> Reply:
     """Drops all keys of the database."""
     _check_flush_mode(args)
+    check_no_moves(ctx.tables.of(ShardTable), "FLUSHDB")
     ctx.db.flush()
     return OK
 
@@ -292,6 +295,7 @@ def flush_db(ctx: Context, args: Args) -> Reply:
 def flush_all(ctx: Context, args: Args) -> Reply:
     """Drops all keys of all databases."""
     _check_flush_mode(args)
+    check_no_moves(ctx.tables.of(ShardTable), "FLUSHALL")
     for db in ctx.databases:
         db.flush()
     return OK
@@ -302,9 +306,13 @@ def _check_flush_mode(args: Args) -> None:
         raise RequestError(SYNTAX_ERROR)
 
 
+def _refuse_swap(_args: Args) -> NoReturn:
+    raise NotWithShards("with shards, SWAPDB could not be atomic; move the keys with MOVE instead")
+
+
 @command(
     "swapdb index1:integer index2:integer", "write fast", since="4.0.0", level=1, group="server",
-    categories="keyspace dangerous",
+    categories="keyspace dangerous", slot_keys=_refuse_swap,
 )  # fmt: skip
 def swap_db(ctx: Context, args: Args) -> Reply:
     """Exchanges the keys of two databases."""

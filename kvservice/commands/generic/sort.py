@@ -22,7 +22,7 @@ from kvservice.commands.base.list_encodings import settle
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, spans, texts_of
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.sort_weights import weights_of
-from kvservice.errors import RequestError, WrongType
+from kvservice.errors import NotWithShards, RequestError, WrongType
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.live_fields import live_fields
 from kvservice.keyspace.pausing import paced
@@ -317,11 +317,24 @@ def keys_of(args: Args) -> Sequence[bytes]:
     return keys
 
 
+def _slot_keys_of(args: Args) -> Sequence[bytes]:
+    """Return the keys of SORT or SORT_RO for a cluster with shards. Raise NotWithShards."""
+    try:
+        options = SortOptions(args, may_store=True)
+    except RequestError:
+        return args[1:2]
+    patterns = [*map(Pattern, options.gets), *([options.by] if options.is_sorted and options.by else [])]
+    if not all(pattern.is_fixed for pattern in patterns):
+        raise NotWithShards("with shards, BY and GET of SORT cannot name other keys; read those keys separately")
+    return keys_of(args)
+
+
 @command(
     "sort key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] [GET=pattern:pattern:1++] "
     "[order<ASC | DESC>] [ALPHA=sorting:token] [STORE=destination:2]", "write denyoom", keys="RO access, OW update",
     since="1.0.0", level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
     makes_collection=True, copies_to=1, more_keys=(_PATTERN_KEYS, _STORE_KEY), has_key_patterns=True,
+    slot_keys=_slot_keys_of,
 )  # fmt: skip
 def sort(ctx: Context, args: Args) -> Reply:
     """Sorts a list, set or sorted set, and may store it."""
@@ -332,7 +345,7 @@ def sort(ctx: Context, args: Args) -> Reply:
     "sort_ro key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] "
     "[GET=pattern:pattern:1++] [order<ASC | DESC>] [ALPHA=sorting:token]", "readonly", keys="RO access", since="7.0.0",
     level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, sliced=True,
-    find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,), has_key_patterns=True,
+    find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,), has_key_patterns=True, slot_keys=_slot_keys_of,
 )  # fmt: skip
 def sort_ro(ctx: Context, args: Args) -> Reply:
     """Sorts a list, set or sorted set."""

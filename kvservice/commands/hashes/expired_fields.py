@@ -25,6 +25,7 @@ from kvservice.keyspace.pausing import pieces
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, KeySpec
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.structures import ExpiringHash, Hash
 
 AnyHash: TypeAlias = Hash | ExpiringHash
@@ -94,7 +95,7 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
     return removed
 
 
-@command.internal(EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1))
+@command.internal(EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots)
 def _expire_fields(ctx: Context, args: Args) -> Reply:
     db, left = ctx.db, int(args[1])
     for key in args[2:]:

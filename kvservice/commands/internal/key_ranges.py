@@ -31,6 +31,7 @@ from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import KEY_RANGE, Args, CheckedAs
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import of_range
 
 RANGE: Final = b"REDAN.RANGE"
 IN_ORDER: Final = b"REDAN.INORDER"
@@ -74,8 +75,9 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 
 @command.internal(
-    RANGE, 6, "readonly", level=2, counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE)
-)
+    RANGE, 6, "readonly", level=2, counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE),
+    slot_keys=of_range,
+)  # fmt: skip
 def read_range(context: Context, args: Args) -> Reply:
     """Return a page of keys."""
     _, first, end, count, what, direction = args
@@ -106,7 +108,7 @@ def read_range(context: Context, args: Args) -> Reply:
     return page
 
 
-@command.internal(IN_ORDER, 3, "write", level=2, checked_as=CheckedAs("del", KEY_RANGE))
+@command.internal(IN_ORDER, 3, "write", level=2, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
 def begin_order(context: Context, _args: Args) -> Reply:
     """Make this node sort its keys, if it has not yet. It does so in the background (slicing/key_orders)."""
     context.db.in_order()
@@ -114,13 +116,17 @@ def begin_order(context: Context, _args: Args) -> Reply:
     return OK
 
 
-@command.internal(ORDERED, 3, "readonly", level=2, needs_order=True, checked_as=CheckedAs("del", KEY_RANGE))
+@command.internal(
+    ORDERED, 3, "readonly", level=2, needs_order=True, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
+)
 def confirm_ordered(_context: Context, _args: Args) -> Reply:
     """Return OK. Dispatch runs this only when the keys are sorted, or are few enough to sort at once."""
     return OK
 
 
-@command.internal(DELETE_RANGE, 4, "write", level=2, counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE))
+@command.internal(
+    DELETE_RANGE, 4, "write", level=2, counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
+)
 def delete_range(context: Context, args: Args) -> Reply:
     """Remove the first keys of a range, or all of them, and return their number."""
     db, count = context.db, int(args[3])

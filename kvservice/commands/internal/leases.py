@@ -28,6 +28,7 @@ from kvservice.keyspace.events import GENERIC
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CheckedAs, KeySpec
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import at_home, with_home
 from kvservice.state_machine.tables.leases import Lease, LeaseTable
 
 GRANT: Final = b"REDAN.LEASE.GRANT"
@@ -48,13 +49,13 @@ def live(context: Context, number: bytes) -> Lease:
     return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
 
 
-@command.internal(GRANT, 2, "write", level=2, checked_as=CheckedAs("set"))
+@command.internal(GRANT, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
 def grant(context: Context, args: Args) -> Reply:
     """Create a lease."""
     return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms).number
 
 
-@command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"))
+@command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
 def keep(context: Context, args: Args) -> Reply:
     """Renew a lease and the expiry times of its keys."""
     lease = live(context, args[1])
@@ -62,7 +63,7 @@ def keep(context: Context, args: Args) -> Reply:
     return lease.ttl_ms
 
 
-@command.internal(REVOKE, 2, "write", level=2, checked_as=CheckedAs("set"))
+@command.internal(REVOKE, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
 def revoke(context: Context, args: Args) -> Reply:
     """End a lease, and remove its keys."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -80,7 +81,7 @@ def revoke(context: Context, args: Args) -> Reply:
 
 @command.internal(
     SET, -4, "write denyoom", level=2, counts_as=b"SET", positions=KeySpec(2, 2), group="string",
-    checked_as=CheckedAs("set", KEY_AT),
+    checked_as=CheckedAs("set", KEY_AT), slot_keys=lambda args: with_home([args[KEY_AT]]),
 )  # fmt: skip
 def set_(context: Context, args: Args) -> Reply:
     """Store a string that lives as long as a lease."""
@@ -106,7 +107,7 @@ def forget_passed(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(GET, 3, "readonly", level=2, checked_as=CheckedAs("get"))
+@command.internal(GET, 3, "readonly", level=2, checked_as=CheckedAs("get"), slot_keys=at_home)
 def get(context: Context, args: Args) -> Reply:
     """Return the remaining time and the TTL of a lease, and optionally its keys and locks."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -117,7 +118,7 @@ def get(context: Context, args: Args) -> Reply:
     return [*times, keys, [*table.locks.names_of(lease.number)]]
 
 
-@command.internal(LIST, 3, "readonly", level=2, checked_as=CheckedAs("get"))
+@command.internal(LIST, 3, "readonly", level=2, checked_as=CheckedAs("get"), slot_keys=at_home)
 def list_(context: Context, args: Args) -> Reply:
     """Return a page of lease numbers, in the order in which the leases were created."""
     leases = context.tables.of(LeaseTable).behind(int(args[1]))

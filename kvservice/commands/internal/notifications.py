@@ -26,6 +26,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.notifications import NotificationTable
 
@@ -40,7 +41,7 @@ KEPT_MS: Final = 3_600_000
 command = CommandGroup()
 
 
-@command.internal(EXPIRE, -2, "write", level=2, positions=ALL_KEYS)
+@command.internal(EXPIRE, -2, "write", level=2, positions=ALL_KEYS, slot_keys=in_any_slots)
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.stamp_ms
     for key in args[1:]:
@@ -50,7 +51,7 @@ def _expired(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY)
+@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY, slot_keys=in_any_slots)
 def _evicted(context: Context, args: Args) -> Reply:
     if not context.db.delete(args[1]):
         return 0
@@ -59,7 +60,7 @@ def _evicted(context: Context, args: Args) -> Reply:
     return 1
 
 
-@command.internal(EVICT_IF, 4, "write", level=3, positions=ONE_KEY)
+@command.internal(EVICT_IF, 4, "write", level=3, positions=ONE_KEY, slot_keys=in_any_slots)
 def _evicted_if(context: Context, args: Args) -> Reply:
     _, key, among, settings_digest = args
     if int(settings_digest) != context.tables.of(ClusterSettings).digest:

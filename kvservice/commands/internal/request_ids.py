@@ -108,6 +108,10 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         spec, command = inner(args)
         return spec.keys_of(command)
 
+    def slot_keys_of(args: Args) -> Sequence[bytes]:
+        spec, command = inner(args)
+        return spec.slot_keys_of(command)
+
     def level_of(args: Args) -> int:
         spec, command = inner(args)
         return spec.level_for(command)
@@ -119,7 +123,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
 
     specs = _NAMES.specs(
         run, run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
-        find_keys=keys_of, check_growth=check_growth, find_level=level_of,
+        find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
     )  # fmt: skip
     del specs[_NAMES.reading]  # Only writes have request ids.
     return [*specs.values()]

@@ -30,11 +30,12 @@ from msgspec.structs import replace
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.shared_state import copy_shared, encode_shared
 from kvservice.errors import PlanRefused
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
+from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 
@@ -57,6 +58,7 @@ def _prepare(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is not None:
         return table.plan.version
+    _check_leases(context)
     home = Shard(HOME, args[1].decode(), _addresses(args[2:]), ShardState.ACTIVE)
     # Starting at the log's time keeps versions and epochs above those that a retired shard has from before UNPREPARE.
     first = context.clock.stamp_ms
@@ -163,6 +165,16 @@ def _copy(context: Context, args: Args) -> Reply:
 def _read(context: Context, _args: Args) -> Reply:
     plan = context.tables.of(ShardTable).plan
     return None if plan is None else plan.encode()
+
+
+def _check_leases(context: Context) -> None:
+    """Raise PlanRefused if a lease has a key that could move away from it."""
+    leases = context.tables.of(LeaseTable)
+    for lease in leases.behind(0):
+        if not context.db.is_expired(lease.deadline_ms) and any(
+            slot_of(key) != HOME_SLOT for _db, key in leases.keys_of(lease, context.databases)
+        ):
+            raise PlanRefused(f"lease {lease.number} has keys without the hash tag {{home}}; rename them or revoke it")
 
 
 def _plan_at_home(table: ShardTable) -> Plan:

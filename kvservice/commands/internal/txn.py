@@ -25,6 +25,7 @@ from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import with_home
 from kvservice.state_machine.tables.leases import LeaseTable
 
 TXN: Final = Variants(b"REDAN.TXN")
@@ -155,4 +156,11 @@ def compared_reads(args: Args) -> list[Args]:
 
 @command.derived
 def _specs(table: CommandTable) -> Iterable[CommandSpec]:
-    return TXN.specs(run, run_scripted, -2, **transaction_fields(table, commands_in, compared_keys)).values()
+    fields = transaction_fields(table, commands_in, compared_keys)
+    keys_of = fields.pop("slot_keys")
+
+    def slot_keys(args: Args) -> Sequence[bytes]:
+        keys: Sequence[bytes] = keys_of(args)
+        return with_home(keys) if HELD in args[COMPARISONS_AT : _commands_at(args) : 3] else keys
+
+    return TXN.specs(run, run_scripted, -2, slot_keys=slot_keys, **fields).values()

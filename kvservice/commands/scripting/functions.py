@@ -34,8 +34,10 @@ from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, S
 from kvservice.protocol.table import Args, Handler, Plane
 from kvservice.rdb.strings import BadPayload, encoded_string, string_at
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.functions import Library
 from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
+from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import CORRECTED_LEVEL
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
@@ -93,6 +95,11 @@ def _too_many_arguments(args: Args) -> RequestError:
     return RequestError(f"unknown subcommand or wrong number of arguments for '{args[1].decode()}'. Try FUNCTION HELP.")
 
 
+def _check_no_moves(ctx: Context) -> None:
+    """Raise NotWithShards while slots are moving: a shard takes the libraries of the one that gives it its first."""
+    check_no_moves(ctx.tables.of(ShardTable), "a change of functions")
+
+
 def _kept(source: bytes, library: Library) -> Args:
     return [KEEP, *record_of(source, library)]
 
@@ -113,6 +120,7 @@ command.container("function", "Keeps libraries of functions.", HELP_LINES, since
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
     """Forgets a library."""
+    _check_no_moves(ctx)
     if not ctx.tables.of(Libraries).delete(bytes(args[2])):
         raise RequestError("Library not found")
     return OK
@@ -135,6 +143,7 @@ def flush(ctx: Context, args: Args) -> Reply:
         raise _too_many_arguments(args)
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
+    _check_no_moves(ctx)
     ctx.tables.of(Libraries).clear()
     return OK
 
@@ -178,6 +187,7 @@ def list_(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def load(ctx: Context, args: Args) -> Work:
     """Loads a library of functions."""
+    _check_no_moves(ctx)
     replaces = False
     for word in args[2:-1]:
         if word.upper() != b"REPLACE":
@@ -244,6 +254,7 @@ def restore(ctx: Context, args: Args) -> Work:
         raise _too_many_arguments(args)
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
+    _check_no_moves(ctx)
     sources = sources_of(args[2])
     for source in sources:
         check_level(source, ctx.tables.level)

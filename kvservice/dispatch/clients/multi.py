@@ -22,13 +22,15 @@ from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import OutcomeUnknownError, RedanError, RequestError, TransactionAborted
+from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
+from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.encoding import encode_command, encode_resp2
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import NAME_OF, Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
+from kvservice.state_machine.slot_check import slot_of_command
 from replication.feature_level import NEWEST_LEVEL
 
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
@@ -102,7 +104,7 @@ class Transactions:
             return spec, args, error
         if error is None:
             assert spec is not None
-            error = self._queue(transaction, spec, args)
+            error = self._keep_to_slot(session, spec, args) or self._queue(transaction, spec, args)
         if error is not None:
             transaction.abort()
             return spec, args, error
@@ -177,6 +179,15 @@ class Transactions:
             and (not status.maxmemory or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )
 
+    def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:
+        """With shards, note the slot of an admitted WATCH or queued command; return an error if it is a second one."""
+        if self._replica.machine.shards.owned is None or (slot := slot_of_command(spec, args)) == NO_SLOT:
+            return None
+        if session.slot not in (NO_SLOT, slot):
+            return CrossSlot()
+        session.slot = slot
+        return None
+
     def _queue(self, transaction: Transaction, spec: CommandSpec, args: Args) -> RedanError | None:
         """Queue a command, or return the error if it is not allowed in a transaction."""
         if "no_multi" in spec.flags:
@@ -188,6 +199,8 @@ class Transactions:
     def _multi(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
             return self._failed(session, spec, args, RequestError("MULTI calls can not be nested"))
+        if not session.watch:
+            session.slot = NO_SLOT
         session.transaction = Transaction()
         self._count(spec)
         return ANSWERED, ANSWER_OK, None
@@ -202,6 +215,11 @@ class Transactions:
     def _watch(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
             return self._failed(session, spec, args, RequestError("WATCH inside MULTI is not allowed"))
+        assert spec is not None
+        if not session.watch:
+            session.slot = NO_SLOT
+        if (error := self._keep_to_slot(session, spec, args)) is not None:
+            return spec, args, error
         args = self._watches.command(session, args[1:])
         internal_spec = self._replica.table.find_any(args[0])
         assert internal_spec is not None

@@ -113,7 +113,9 @@ class SentCalls:
         answered: list[tuple[int, PendingCall]] = []
         done = db = 0
         for call_id, waiting, where, length in sent:
-            if waiting.call.session.away == 1 and length == len(waiting.commands) and _only_sets(waiting.call):
+            is_whole = waiting.call.session.away == 1 and length == len(waiting.commands)
+            # With shards, a SET is refused if its slot has moved.
+            if is_whole and machine.shards.owned is None and _only_sets(waiting.call):
                 # The leader refused none of them, or they would be shorter. They are stored faster with the others.
                 waiting.replies = [OK] * len(waiting.call.commands)
                 answered.append((call_id, waiting))

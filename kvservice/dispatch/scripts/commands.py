@@ -18,7 +18,8 @@ from kvservice.commands.generic.keys import database_of
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long, too_new
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
-from kvservice.errors import OutOfMemory, RedanError, RequestError
+from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
+from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.values import cost_of
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -27,6 +28,7 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable, SizeOf, un
 from kvservice.protocol.unsupported_types import unsupported_type
 from kvservice.settings.config import Config
 from kvservice.state_machine.draft import Draft
+from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from persistence.compiled import load
 
 _compiled: Final = load("kvservice.dispatch.scripts.commands_compiled")
@@ -35,6 +37,10 @@ UNKNOWN: Final = RequestError("Unknown Redis command called from script")
 WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
 NOT_ALLOWED: Final = RequestError("This Redis command is not allowed from script")
 READ_ONLY: Final = RequestError("Write commands are not allowed from read-only scripts.")
+OTHER_SLOT: Final = (
+    "Script attempted to access keys that do not hash to the same slot; with shards, give them one hash tag"
+)
+NO_KEYS_DECLARED: Final = "Script attempted to access a key without declaring any; with shards, pass one in KEYS"
 
 MAY: Final = b"REDAN.MAY"
 """The engine passes ``redis.acl_check_cmd`` as this command."""
@@ -105,7 +111,9 @@ class ScriptCommands:
         self._session = Session(0, "", "", 0.0)
         self._work = Work()
         self._observer: Callable[[int, CommandSpec, Args], None] | None = None
-        self._checks_each = False
+        self._slot: int | None = None
+        self._checks_each = self._checks_only_slot = False
+        """Whether plain commands need checks too; and, if ``_slot`` is set, whether that is the only one."""
         self.has_written = False
         """Whether the script has written. It is then no longer refused for lack of memory."""
         self.last_error: ErrorReply | None = None
@@ -125,11 +133,14 @@ class ScriptCommands:
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
 
-    def begin_script(self, session: Session, work: Work) -> None:
-        """Take the calls of a script from now on; hot."""
+    def begin_script(self, session: Session, work: Work, slot: int | None = None) -> None:
+        """Take the calls of a script from now on; hot. ``slot``: with shards, the only one that it may use."""
         self._session, self._work = session, work
         self._observer = self._host.observer_for(session)
+        self._slot = slot
         self._checks_each = self.is_short_of_memory or session.forbids is not None or self._observer is not None
+        if slot is not None:
+            self._checks_only_slot, self._checks_each = not self._checks_each, True
         self.has_written, self.last_error = False, None
 
     def _call(self, args: list[bytes], _protocol: int) -> Reply:
@@ -179,6 +190,8 @@ class ScriptCommands:
         forbids = self._session.forbids
         if forbids is not None and (forbidden := forbids(spec, args, in_script=True)) is not None:
             return RequestError(f"ACL failure in script: {forbidden.text}")
+        if self._slot is not None and (outside := self._refusal_of_slot(spec, args)) is not None:
+            return outside
         if spec.blocking is not None and spec.blocking.waits is not None and spec.blocking.waits(args):
             name = args[0].decode("utf-8", "surrogateescape")
             return RequestError(f"{name} command is not allowed with BLOCK option from scripts")
@@ -187,6 +200,19 @@ class ScriptCommands:
         if spec.deny_oom and self.is_short_of_memory and not (self.has_written or self._work.allows_oom):
             return OutOfMemory()
         return None
+
+    def _refusal_of_slot(self, spec: CommandSpec, args: Args) -> RedanError | None:
+        """Return why a command is outside the script's slot. Never MOVED: the client would run the script again."""
+        if spec.name in OF_ALL_KEYS:
+            return NotWithShards(f"with shards, {spec.name.upper()} would reach only one of them; send it by itself")
+        try:
+            if slot_of_command(spec, args) in (NO_SLOT, self._slot):
+                return None
+        except CrossSlot:
+            pass
+        except NotWithShards as error:
+            return error
+        return NotWithShards(NO_KEYS_DECLARED if self._slot == NO_SLOT else OTHER_SLOT)
 
     def _refusal_of_size(self, spec: CommandSpec, args: Args) -> RedanError | None:
         config, db = self._host.config, self._draft.context.db

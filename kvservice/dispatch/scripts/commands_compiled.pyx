@@ -61,7 +61,7 @@ cdef class Plain:
     """A plain command, and how often it ran since ``update_usages``."""
 
     cdef object usage, spec, sizes_after
-    cdef bint is_write
+    cdef bint is_write, has_fixed_keys
     cdef Py_ssize_t arity_min, arity_max, last_key, key_step
     cdef long long calls, spent_ns
 
@@ -71,6 +71,7 @@ cdef class Plain:
         self.sizes_after = spec.sizes_after if spec.deny_oom else None
         self.is_write, self.arity_min, self.arity_max = spec.is_write, spec.arity_min, spec.arity_max
         self.last_key, self.key_step = spec.keys.last, spec.keys.step
+        self.has_fixed_keys = spec.keys.first == 1 and spec.find_keys is None and spec.slot_keys is None
 
 
 cdef class PlainCalls:
@@ -97,7 +98,7 @@ cdef class PlainCalls:
             size_bytes += len(<bytes?>argument)
         if (
             plain is None
-            or commands._checks_each
+            or (commands._checks_each and not self.is_in_slot(plain, args))
             or not plain.arity_min <= len(args) <= plain.arity_max
             or size_bytes > <Py_ssize_t>commands._short_bytes
             or (plain.is_write and commands._work.read_only)
@@ -124,6 +125,21 @@ cdef class PlainCalls:
         elif plain.is_write:
             commands.has_written = True
         return reply
+
+    cdef bint is_in_slot(self, Plain plain, list args) except -1:
+        """Return whether the script's slot is all that has to be checked, and the command's keys are in it."""
+        cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
+        cdef bytes key
+        cdef int slot
+        if self.commands._slot is None or not (self.commands._checks_only_slot and plain.has_fixed_keys):
+            return False
+        slot = self.commands._slot
+        while at <= last and at < len(args):
+            key = args[at]
+            if <int>slot_at(key, len(key)) != slot:
+                return False
+            at += plain.key_step
+        return True
 
     cdef object write(self, Plain plain, list args, Py_ssize_t size_bytes):
         cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key

@@ -26,6 +26,7 @@ from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.pausing import pause
+from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
@@ -34,6 +35,7 @@ from kvservice.scripting.engine import Engine, is_stopped
 from kvservice.scripting.task import Task
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.draft import Draft, logged_bytes
+from kvservice.state_machine.slot_check import checked_slot
 
 RUN: Final = Job.RUN
 """On Python 3.11 a global is faster to look up than a member of an enum."""
@@ -66,6 +68,7 @@ class ScriptRuns:
 
     def __init__(self, runner: Runner, draft: Draft, host: ScriptsHost) -> None:
         self._machine, self._stats, self._meter = runner.machine, runner.stats, runner.meter
+        self._shards = runner.machine.shards
         self._draft = draft
         self._host = host
         self.commands = ScriptCommands(draft, runner.machine.table, runner.stats, host)
@@ -122,10 +125,17 @@ class ScriptRuns:
         self._machine.on_defect(spec, error)
         return ErrorReply(InternalError.of(spec, error))
 
-    def _run(self, call: Call, db: int, spec: CommandSpec, args: Args) -> Reply:
-        """Run a command of a client; hot. Raise NoRoom."""
+    def _run(self, call: Call, db: int, spec: CommandSpec, args: Args, slot: int | None = None) -> Reply:
+        """Run a command of a client; hot. ``slot``: with shards, that of the command around it. Raise NoRoom."""
         if spec is ANSWERED:
             return args[0]
+        if self._shards.owned is not None:
+            # The log would refuse these writes too, but only after the client has been told that they were done.
+            try:
+                slot = max(checked_slot(self._shards, spec, args), NO_SLOT if slot is None else slot)
+            except RedanError as error:
+                self._stats.rejected(spec, error)
+                return ErrorReply(error)
         draft = self._draft
         draft.catch_up()
         draft.context.db = draft.context.databases[db]
@@ -135,9 +145,9 @@ class ScriptRuns:
         self.commands.last_error = None
         try:
             if spec.take_apart is not None:
-                reply = self._run_inside(call, db, spec.take_apart(draft.context, args))
+                reply = self._run_inside(call, db, spec.take_apart(draft.context, args), slot)
             else:
-                reply = self._within_bound(self._run_script(call.session, spec, args))
+                reply = self._within_bound(self._run_script(call.session, spec, args, slot))
         except RedanError as error:
             reply = ErrorReply(error)
         ended_ns = perf_counter_ns()
@@ -163,7 +173,7 @@ class ScriptRuns:
             raise NoRoom(TooMuchAnswered())
         return reply
 
-    def _run_inside(self, call: Call, db: int, several: Several) -> Reply:
+    def _run_inside(self, call: Call, db: int, several: Several, slot: int | None) -> Reply:
         """Run the commands that another one contains, and return the reply of that."""
         spec_for = self._machine.table.spec_for
         self._defer(several.writes)
@@ -173,7 +183,7 @@ class ScriptRuns:
                 db = int(args[1])
                 several.replies.append(OK)
             else:
-                several.replies.append(self._run(call, db, spec, args))
+                several.replies.append(self._run(call, db, spec, args, slot))
             pause()
         if several.settle is None:
             return several.reply
@@ -186,7 +196,7 @@ class ScriptRuns:
             self._draft.defer(args)
         self.commands.check_written()
 
-    def _run_script(self, session: Session, spec: CommandSpec, args: Args) -> Reply:
+    def _run_script(self, session: Session, spec: CommandSpec, args: Args, slot: int | None) -> Reply:
         """Run a command that needs Lua; hot. Raise RedanError and NoRoom."""
         work: Work | ErrorReply = self._draft.read(spec, args)  # type: ignore[assignment]  # see CommandSpec.is_script
         if isinstance(work, ErrorReply):
@@ -196,7 +206,7 @@ class ScriptRuns:
         self.running = args
         self.started_count += 1
         try:
-            answer = self._evaluate(session, work) if work.job is RUN else self._examine(work)
+            answer = self._evaluate(session, work, slot) if work.job is RUN else self._examine(work)
         finally:
             self.running, self.is_loading = None, False
         settle: Callable[[object], tuple[Reply, list[Args]]] | None = work.settle
@@ -206,10 +216,10 @@ class ScriptRuns:
         self._defer(writes)
         return reply
 
-    def _evaluate(self, session: Session, work: Work) -> Reply:
+    def _evaluate(self, session: Session, work: Work, slot: int | None) -> Reply:
         host, commands, draft = self._host, self.commands, self._draft
         written = len(draft.writes)
-        commands.begin_script(session, work)
+        commands.begin_script(session, work, slot)
         seed = (self._machine.index << 20) + self.started_count % (1 << 20)
         reply = host.run_lua(Task(work.source, work.function, work.keys, work.arguments, seed=seed), commands.call)
         if type(reply) is ErrorReply:

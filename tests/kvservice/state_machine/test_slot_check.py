@@ -1,0 +1,316 @@
+"""With shards, a command for a foreign slot, or for several, is refused on every path and changes nothing."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.internal import key_ranges, leases, locks, notifications, txn
+from kvservice.commands.internal.request_ids import wrapped
+from kvservice.commands.internal.shard_plans import GOAL, PREPARE, REGISTER
+from kvservice.commands.internal.transactions import composed
+from kvservice.errors import CrossSlot, Moved, NotWithShards, PlanRefused
+from kvservice.gateway.gate import is_built
+from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.protocol.syntax import words_of
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.shard_plan import HOME_SLOT
+from kvservice.state_machine.slot_check import slot_of_command, slot_of_range
+from kvservice.state_machine.tables.registry import FeatureLevel
+from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
+from tests.kvservice.dispatch.test_every_command_inside import answer, new_bench
+from tests.kvservice.gateway.twin_nodes import SteppedNode
+
+AWAY = slot_of(b"{away}")
+MOVED = ErrorReply(Moved(str(AWAY)))
+PREPARING = [PREPARE, b"cluster", b"127.0.0.1:1"]
+BLOCKING = """
+BLPOP a b 0; BRPOP a 0; BLMOVE a b LEFT LEFT 0; BRPOPLPUSH a b 0; BLMPOP 0 2 a b LEFT; BZPOPMIN a b 0; BZPOPMAX a 0;
+BZMPOP 0 2 a b MIN; XREAD BLOCK 0 STREAMS a b 0 0; XREADGROUP GROUP g c STREAMS a b > >
+"""
+OTHERS = """
+EVAL return 2 a b; EVAL_RO return 1 a; EVALSHA 0 1 a; EVALSHA_RO 0 1 a; FCALL f 1 a; FCALL_RO f 1 a; SPUBLISH a m;
+OBJECT ENCODING a; OBJECT FREQ a; OBJECT IDLETIME a; OBJECT REFCOUNT a; XINFO STREAM a; XINFO GROUPS a;
+XINFO CONSUMERS a g; XGROUP CREATE a g 0 MKSTREAM; XGROUP DESTROY a g; XGROUP SETID a g 0; XGROUP CREATECONSUMER a g c;
+XGROUP DELCONSUMER a g c; RESTORE a 0 x; PFDEBUG GETREG a; SORT a STORE b; SORT_RO a; GET a; SET a 1; MGET a b;
+SETBIT a 1 1; GEOSEARCHSTORE a b FROMLONLAT 0 0 BYRADIUS 1 km
+"""
+KEYED = [
+    spec
+    for spec in TABLE.with_subcommands()
+    if spec.is_data and spec.needs_leader and (spec.keys.first or spec.find_keys) and not spec.subcommands
+]
+
+
+def words(line):
+    return line.encode().split()
+
+
+def trusted(bench):
+    peer = bench.peer()
+    peer.is_trusted = True
+    return peer
+
+
+def prepare(bench):
+    """Turn the rules on, and let the slot of {away} be foreign."""
+    assert type(answer(bench, trusted(bench), PREPARING)) is int
+    bench.machine.shards.owned[AWAY] = 0
+    return bench
+
+
+@pytest.fixture
+def bench():
+    return prepare(new_bench())
+
+
+def calls_of(spec):
+    """Return well-formed calls of a command, whose keys are marked with the hash tag {away}."""
+    calls = [words(line) for line in f"{BLOCKING};{OTHERS}".split(";")]
+    calls += whole_pool_of(spec.name)[:200] if spec.name in EVERY_COMMAND else []
+    calls.append([*words(spec.name.replace("|", " ")), b"a", *[b"1"] * (words_of(spec.arguments)[0] - 1)])
+    found = []
+    for call in calls:
+        try:
+            if TABLE.spec_for(call) is spec and (keys := spec.slot_keys_of(call)):
+                marked = [b"{away}" + word if at and word in keys else word for at, word in enumerate(call)]
+                are_keys_unique = sum(word in keys for word in call[1:]) == len(keys)
+                found += [marked] * (are_keys_unique and slot_of_command(spec, marked) == AWAY)
+        except Exception:
+            continue
+    assert found, "add a call of this command to OTHERS"
+    # The leader refuses some malformed calls at admission, when it checks their size.
+    return found[: 1 if spec.check_growth else 4]
+
+
+def state_of(machine):
+    return [dict(db.items()) for db in machine.databases], machine.key_changes, machine.once.digest
+
+
+def follower(*, is_compiled):
+    machine = Machine(TABLE, 16, Random)
+    machine._replayer = machine._replayer if is_compiled else None
+    machine.tables.of(FeatureLevel).raise_to(3)
+    return machine
+
+
+def assert_followers_agree(bench):
+    for is_compiled in (True, False):
+        machine = follower(is_compiled=is_compiled)
+        for entry in bench.node.log:
+            machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+            machine.replay(entry.payload)
+            machine.end_entry()
+            if machine.shards.owned is not None:
+                machine.shards.owned[AWAY] = 0
+        assert state_of(machine) == state_of(bench.machine)
+        assert machine.digests.value == bench.machine.digests.value
+
+
+@pytest.mark.parametrize("spec", KEYED, ids=lambda spec: spec.name)
+def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
+    before, peer = state_of(bench.machine), trusted(bench)
+    for call in calls_of(spec):
+        assert answer(bench, peer, call) == MOVED
+        assert answer(bench, peer, [b"MULTI"], call, [b"EXEC"]) == MOVED
+        assert answer(bench, peer, txn.composed([], [spec], [], [call])) == MOVED
+        if spec.is_write:
+            assert answer(bench, peer, wrapped(b"id", spec, call)) == MOVED
+        if "noscript" not in spec.flags:
+            in_script = answer(bench, peer, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"here", *call])
+            assert in_script.text.startswith(b"ERR Script attempted to access keys that do not hash to the same slot")
+        # In a pipeline with a script, a command runs on the draft.
+        bench.connections.submit(peer, [[b"EVAL", b"return 1", b"0"], call], None)
+        for _ in range(5):
+            bench.turn()
+            bench.end_round()
+            bench.commit()
+        assert peer.taken() == [1, MOVED]
+    assert state_of(bench.machine) == before
+    assert_followers_agree(bench)
+
+
+def some_input(chance, specs):
+    """Return a command or transaction that the front knows. Every argument looks like a key."""
+
+    def command():
+        spec = chance.choice(specs[:3] if chance.random() < 0.3 else specs)
+        count = min(spec.arity_max, spec.arity_min + chance.choice([0, 0, 1, 2]))
+        keys = chance.choice([[b"{1}", b"1"], [b"{away}"], [b"1", b"2", b"{away}"]])
+        return [spec.name.upper().encode(), *[chance.choice(keys) for _ in range(count - 1)]]
+
+    return [command()] if chance.random() < 0.7 else [[b"MULTI"], command(), command(), [b"EXEC"]]
+
+
+@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+@pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
+def test_the_compiled_front_refuses_what_python_refuses(is_late):
+    nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
+    clients, chance = [node.connect() for node in nodes], Random(1)
+    specs = nodes[0].bench.replica.runner.groups.specs
+    specs = [spec for spec in specs if spec.needs_leader and spec.blocking is None and "rand" not in spec.name]
+    for node in nodes:
+        prepare(node.bench).node.reads_at_once = not is_late
+    for _ in range(1500):
+        commands, replies = some_input(chance, specs), []
+        for node, client in zip(nodes, clients, strict=True):
+            shards = node.bench.machine.shards
+            owned, shards.owned = shards.owned, None if is_late else shards.owned
+            client.send(commands)
+            shards.owned = owned
+            for _ in range(3):
+                node.settle()
+                # A ReadIndex round waits a moment for more reads.
+                node.bench.fire_timers()
+            replies.append(client.taken())
+        # Python refuses a second slot when it is queued, unless the whole transaction has come at once.
+        assert replies[0] == replies[1] or all(b"CROSSSLOT" in reply for reply in replies), commands
+    assert not any(db.values[AWAY] for db in nodes[0].bench.machine.databases)
+    assert nodes[0].bench.machine.key_changes > 50
+    assert_followers_agree(nodes[0].bench)
+    nodes[0].close()
+
+
+@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+@pytest.mark.parametrize("line", ["BLPOP {away} 0", "BLMOVE {away}a {away}b LEFT LEFT 0", "SET {away} 1"])
+def test_a_batched_command_is_refused_if_its_slot_has_left_meanwhile(line):
+    node = SteppedNode(has_front=True)
+    client, owned = node.connect(), prepare(node.bench).machine.shards.owned
+    node.ask(client, "GET a")
+    owned[AWAY], parsed_bytes = 1, client.connection.parsed_bytes
+    client.send([words(line)])
+    owned[AWAY] = 0
+    node.settle()
+    assert (client.taken(), client.connection.parsed_bytes) == (b"-MOVED %d\r\n" % AWAY, parsed_bytes)
+    assert_followers_agree(node.bench)
+    node.close()
+
+
+@pytest.mark.parametrize("is_compiled", [True, False])
+def test_the_rules_begin_in_the_middle_of_an_entry(is_compiled):
+    machine, mset = follower(is_compiled=is_compiled), words("MSET a 1 b 1")
+    for preparing in PREPARING, composed(b"", [TABLE.spec_for(PREPARING)], [PREPARING]):
+        payload = encode_commands([[b"REDAN.SHARD.UNPREPARE"], mset, preparing, words("MSET a 2 b 2")])
+        machine.begin_entry(1, 1, 1, payload)
+        machine.replay(payload)
+        assert dict(machine.databases[0].items()) == {b"a": 1, b"b": 1}
+
+
+def test_a_follower_that_learns_the_outcome_of_a_set_from_the_log_knows_that_it_was_refused():
+    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
+    leader.connections.submit(trusted(leader), [PREPARING], None)
+    cluster.settle()
+    for bench in cluster.benches.values():
+        bench.machine.shards.owned[AWAY] = 0
+    for is_cut in (False, True):
+        peer, link = follower.peer(), link_from(cluster, "n2")
+        follower.send(peer, "SET {away} 1")
+        link.carry()
+        if is_cut:
+            cluster.turn()
+            cluster.commit()
+            link.cut()
+        cluster.settle()
+        [reply] = peer.taken()
+        assert (type(reply.cause), reply.cause.slot) == (Moved, AWAY)
+
+
+def cause_of(bench, *commands):
+    reply = answer(bench, trusted(bench), *[words(each) if isinstance(each, str) else each for each in commands])
+    return type(reply.cause) if isinstance(reply, ErrorReply) else None
+
+
+def test_keys_of_two_slots_are_refused_although_the_shard_owns_both(bench):
+    assert cause_of(bench, "MSET a 1 b 2") is cause_of(bench, "EVAL return 2 a b") is CrossSlot
+    assert cause_of(bench, "WATCH a", "WATCH b") is cause_of(bench, "WATCH a", "MULTI", "GET b") is CrossSlot
+    assert cause_of(bench, "MULTI", "GET a", "GET b") is CrossSlot
+    assert cause_of(bench, "WATCH a", "UNWATCH", "MULTI", "GET b", "EXEC", "WATCH c", "MULTI", "DEL c", "EXEC") is None
+    assert cause_of(bench, "MSET {a}1 1 {a}2 2") is None
+
+
+def test_a_malformed_command_does_not_hide_the_other_keys_of_its_transaction():
+    commands = [words("SET {away} 1"), words("LMPOP x a LEFT")]
+    whole = composed(b"", map(TABLE.spec_for, commands), commands)
+    assert slot_of_command(TABLE.spec_for(whole), whole) == AWAY
+
+
+def test_a_client_that_was_blocked_on_two_slots_before_the_rules_moves_nothing():
+    bench = new_bench()
+    blocked = bench.peer()
+    bench.run(blocked, "BLMOVE a {away} LEFT LEFT 0")
+    assert cause_of(prepare(bench), "RPUSH a 1") is None
+    assert [type(reply.cause) for reply in blocked.taken()] == [CrossSlot]
+    assert answer(bench, blocked, words("LLEN a")) == 1
+
+
+def test_a_script_uses_any_key_of_its_slot_and_no_other(bench):
+    def run(source, *keys):
+        return answer(bench, bench.peer(), [b"EVAL", source.encode(), b"%d" % len(keys), *keys])
+
+    assert run("for i = 1, 3 do redis.call('MSET', '{a}' .. i, i, 'a', i) end return 1", b"a") == 1
+    assert b"same slot" in run("redis.call('MSET', 'a', 1, 'b', 1)", b"a").text
+    assert b"same slot" in run("redis.call('MSET', 'b', 1)", b"a").text
+    assert b"without declaring any" in run("redis.call('MSET', 'a', 1)").text
+    assert b"with shards" in run("redis.call('FLUSHALL')", b"a").text
+    assert run("return redis.call('PUBLISH', 'c', 'm')") == 0
+    undeclared = [b"EVAL", b"return redis.call('GET', '{a}2')", b"0"]
+    assert answer(bench, bench.peer(), [b"MULTI"], words("SET a 1"), undeclared, [b"EXEC"]) == [OK, b"2"]
+    assert_followers_agree(bench)
+
+
+@pytest.mark.parametrize("line", ["SWAPDB 0 1", "SORT a BY w_*", "SORT_RO a GET o_*->f", "SORT a BY x GET * STORE a"])
+def test_a_command_that_reaches_into_other_slots_is_refused(bench, line):
+    assert cause_of(bench, line) is cause_of(bench, "MULTI", line) is NotWithShards
+    assert cause_of(bench, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"a", *words(line)]) is not None
+    assert cause_of(bench, "SORT a BY nosort GET # STORE {a}2") is None
+
+
+@pytest.mark.parametrize("line", ["FLUSHDB", "FLUSHALL", "FUNCTION FLUSH", "FUNCTION DELETE l", "FUNCTION LOAD x"])
+def test_a_command_that_would_miss_a_parcel_is_refused_until_the_plan_is_done(bench, line):
+    assert cause_of(bench, line) is not NotWithShards
+    version = b"%d" % bench.machine.shards.plan.goal_version
+    assert cause_of(bench, [REGISTER, b"1", b"other", b"h:1"], [GOAL, version, bytes(SLOTS), b"0", b"1"]) is None
+    assert cause_of(bench, line) is NotWithShards
+
+
+def test_leases_and_tokens_go_with_keys_of_home_only():
+    bench = new_bench()
+    lease = b"%d" % answer(bench, trusted(bench), [leases.GRANT, b"60000"])
+    assert cause_of(bench, [leases.SET, lease, b"a", b"v"], PREPARING) is PlanRefused
+    assert cause_of(bench, "DEL a", [leases.SET, lease, b"{home}a", b"v"], PREPARING) is None
+    assert cause_of(bench, [leases.SET, lease, b"a", b"v"]) is NotWithShards
+    held, specs = [txn.Comparison(txn.HELD, b"lock", b"1")], [TABLE.by_name[b"SET"]]
+    assert cause_of(bench, txn.composed(held, specs, [words("SET a 1")], [])) is NotWithShards
+    assert cause_of(bench, txn.composed(held, specs, [words("SET {home}a 1")], [])) is None
+    bench.machine.shards.owned[HOME_SLOT] = 0
+    for command in [leases.GRANT, b"1"], [leases.KEEP, lease], [locks.GET, b"lock"], txn.composed(held, [], [], []):
+        assert cause_of(bench, command) is Moved
+
+
+def test_the_leader_expires_and_evicts_keys_of_many_slots_at_once(bench):
+    for command in (
+        [notifications.EXPIRE, b"a", b"{away}"],
+        words("REDAN.HEXPIRED 9 a b"),
+        words("REDAN.EVICTED {away}"),
+    ):
+        assert slot_of_command(TABLE.spec_for(command), command) == NO_SLOT
+
+
+def test_a_range_has_a_slot_only_if_all_of_its_keys_have_it(bench):
+    letters = [b"", b"\0", b"a", b"{", b"|", b"}", b"~"]
+    keys = sorted({a + b + c + d for a in letters for b in letters for c in letters for d in letters})
+    chance = Random(1)
+    for first in keys:
+        for end in first + b"\0", first + b"a", first[:2] + b"~", first[:3] + b"~", chance.choice(keys):
+            if (slot := slot_of_range(first, end)) is not None and first < end:
+                assert {slot_of(key) for key in keys[keys.index(first) :][:60] if key < end} == {slot}, (first, end)
+    assert slot_of_range(b"u:{a}", b"u:{a~") == slot_of(b"a")
+    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"u:", b"u;", b"0"]) is NotWithShards
+    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"{away}:", b"{away};", b"0"]) is Moved
+    assert cause_of(bench, [key_ranges.DELETE_RANGE, b"{a}:", b"{a};", b"0"]) is None
