@@ -44,14 +44,18 @@ class Introduction(NamedTuple):
     """The feature level of the cluster, as far as it knows."""
     resp_tls_address: str = ""
     grpc_tls_address: str = ""
+    cluster_address: str = ""
+    cluster_tls_address: str = ""
 
 
 class NodeIdentity:
     """This node's identity. ``cluster_id`` is empty until the node enters a cluster, and never changes after that."""
 
     __slots__ = (
+        "cluster_address",
         "cluster_id",
         "cluster_level",
+        "cluster_tls_address",
         "election_timeout_ms",
         "grpc_address",
         "grpc_tls_address",
@@ -83,6 +87,7 @@ class NodeIdentity:
         self.resp_address = resp_address
         self.grpc_address = grpc_address
         self.resp_tls_address = self.grpc_tls_address = ""
+        self.cluster_address = self.cluster_tls_address = ""
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
@@ -105,6 +110,8 @@ class NodeIdentity:
             cluster_level=self.cluster_level(),
             resp_tls_address=self.resp_tls_address,
             grpc_tls_address=self.grpc_tls_address,
+            cluster_address=self.cluster_address,
+            cluster_tls_address=self.cluster_tls_address,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -139,6 +146,8 @@ class NodeIdentity:
             greeting.cluster_level,
             greeting.resp_tls_address,
             greeting.grpc_tls_address,
+            greeting.cluster_address,
+            greeting.cluster_tls_address,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

@@ -34,23 +34,31 @@ class ClientPorts(NamedTuple):
     grpc: HostPort
     resp_tls: HostPort | None = None
     grpc_tls: HostPort | None = None
+    cluster: HostPort | None = None
+    cluster_tls: HostPort | None = None
 
 
 def own_addresses(config: Config, ports: ClientPorts, peer: str) -> Addresses:
     """Return the addresses that this node advertises."""
 
-    def by_tls(chosen: HostPort | None, plain: HostPort | None, bound: HostPort | None) -> str:
+    def of_optional_port(chosen: HostPort | None, plain: HostPort | None, bound: HostPort | None) -> str:
         if bound is None:
             return ""
-        # Reuse the host advertised for the plaintext port: clients know that name, and the certificate has it.
+        # Reuse the host advertised for the main port: clients know that name, and the certificate has it.
         return str(advertised(chosen or (plain and HostPort(plain.host, bound.port)), bound, peer))
 
     return Addresses(
         peer,
         str(advertised(config.advertise_resp_addr, ports.resp, peer)),
         str(advertised(config.advertise_grpc_addr, ports.grpc, peer)),
-        by_tls(config.advertise_resp_tls_addr, config.advertise_resp_addr, ports.resp_tls),
-        by_tls(config.advertise_grpc_tls_addr, config.advertise_grpc_addr, ports.grpc_tls),
+        of_optional_port(config.advertise_resp_tls_addr, config.advertise_resp_addr, ports.resp_tls),
+        of_optional_port(config.advertise_grpc_tls_addr, config.advertise_grpc_addr, ports.grpc_tls),
+        of_optional_port(config.advertise_cluster_addr, config.advertise_resp_addr, ports.cluster),
+        of_optional_port(
+            config.advertise_cluster_tls_addr,
+            config.advertise_cluster_addr or config.advertise_resp_tls_addr or config.advertise_resp_addr,
+            ports.cluster_tls,
+        ),
     )
 
 

@@ -21,6 +21,8 @@ class Addresses(NamedTuple):
     grpc: str = ""
     resp_tls: str = ""
     grpc_tls: str = ""
+    cluster: str = ""
+    cluster_tls: str = ""
 
     def for_caller(self, *, is_tls: bool) -> Addresses:
         """Return the addresses for a caller: a caller that connected with TLS gets the TLS addresses."""

@@ -161,6 +161,7 @@ class PeerPlane:
         identity = self.identity
         identity.peer_address, identity.resp_address, identity.grpc_address = own.peer, own.resp, own.grpc
         identity.resp_tls_address, identity.grpc_tls_address = own.resp_tls, own.grpc_tls
+        identity.cluster_address, identity.cluster_tls_address = own.cluster, own.cluster_tls
         if not can_be_dialed(own.peer):
             identity.peer_address = ""
         addresses = listed or {config.name: own.peer}
@@ -402,5 +403,7 @@ class PeerPlane:
             introduction.grpc_address,
             introduction.resp_tls_address,
             introduction.grpc_tls_address,
+            introduction.cluster_address,
+            introduction.cluster_tls_address,
         )
         self._members.met(introduction.name, addresses)

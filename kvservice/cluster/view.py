@@ -74,11 +74,10 @@ class GroupView:
 
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""
-        rows = [
-            MemberView(name, is_voter, at.resp, at.peer, at.resp_tls) for name, is_voter, at in self._members.rows()
+        return [
+            MemberView(name, is_voter, at.resp, at.peer, at.resp_tls, at.cluster, at.cluster_tls, at.grpc, at.grpc_tls)
+            for name, is_voter, at in self._members.rows() or [(self._members.name, True, self._members.own)]
         ]
-        own = self._members.own
-        return rows or [MemberView(self._members.name, True, own.resp, own.peer, own.resp_tls)]
 
     def sighting(self, name: str) -> Sighting:
         """Return this node's own view of another member's liveness and progress."""

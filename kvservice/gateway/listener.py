@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.gateway import gate
+from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.outbox import Outbox
@@ -49,27 +51,26 @@ class Refusal(asyncio.Protocol):
 
 
 class Listener:
-    """The RESP listeners: TCP, TLS and the Unix socket."""
+    """The RESP listeners: the plain port and the cluster port, each with and without TLS, and the Unix socket."""
 
     def __init__(self, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
         self._connections = connections
         self._sessions = connections.this_node.sessions
         self._loop = loop
         self.port = 0
-        self.tls_address: HostPort | None = None
+        self.addresses: dict[str, HostPort] = {}
+        """Of the optional ports that are configured: resp_tls, cluster and cluster_tls."""
         self._limits = Limits()
         self._outbox = Outbox(loop.call_soon)
         self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
-        self._sockets: list[socket.socket] = []
+        self._sockets: dict[socket.socket, type[Connection]] = {}
+        """The listening sockets without TLS, and the class of their connections."""
         self._unix_path: Path | None = None
         """The Unix socket file that this node created."""
         self._servers: list[asyncio.Server] = []
         """asyncio servers, used only without the compiled front."""
-        self._handshakes = Handshakes(
-            self._secure,
-            lambda: max(HANDSHAKES_MIN, self._clients_max - len(self._sessions)),
-            lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="resp_tls", address=host, error=error),
-        )
+        self._handshakes: list[Handshakes] = []
+        """One for each TLS port."""
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
         connections.replica.runner.on_answered = self._flush
         connections.this_node.on_config_changed.append(self._config_changed)
@@ -77,28 +78,55 @@ class Listener:
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
-        """Start listening and return the port. Raises OSError if the address cannot be bound."""
-        self._sockets = await bound("resp_addr", address)
-        for listener in self._sockets:
-            listener.listen(BACKLOG)
-        self.port = int(self._sockets[0].getsockname()[1])
+        """Start listening and return the plain port. Raises OSError if an address cannot be bound."""
         config = self._connections.config
+        listeners = await bound("resp_addr", address)
+        self.port = int(listeners[0].getsockname()[1])
+        await self._listen(listeners, Connection)
         if config.unixsocket is not None:
-            self._sockets.append(listening_at(config.unixsocket, int(config.unixsocketperm, 8), BACKLOG))
+            unix = listening_at(config.unixsocket, int(config.unixsocketperm, 8), BACKLOG)
             self._unix_path = config.unixsocket
-        for listener in self._sockets:
+            await self._listen([unix], Connection)
+        if config.resp_tls_addr is not None:
+            self._listen_with_tls("resp_tls", await self._bind("resp_tls", config.resp_tls_addr), Connection)
+        if config.cluster_addr is not None:
+            await self._listen(await self._bind("cluster", config.cluster_addr), ClusterConnection)
+        if config.cluster_tls_addr is not None:
+            listeners = await self._bind("cluster_tls", config.cluster_tls_addr)
+            self._listen_with_tls("cluster_tls", listeners, ClusterConnection)
+        return self.port
+
+    async def _bind(self, plane: str, address: HostPort) -> list[socket.socket]:
+        listeners = await bound(f"{plane}_addr", address)
+        for listener in listeners:
+            listener.listen(BACKLOG)
+        self.addresses[plane] = address._replace(port=listeners[0].getsockname()[1])
+        log.info(Event.LISTENING, plane=plane, address=str(self.addresses[plane]))
+        return listeners
+
+    async def _listen(self, listeners: list[socket.socket], kind: type[Connection]) -> None:
+        for listener in listeners:
+            listener.listen(BACKLOG)
+            self._sockets[listener] = kind
             if self._gate is not None:
                 self._loop.add_reader(listener, self._accept_all, listener)
                 continue
             is_unix = listener.family == socket.AF_UNIX
             create = self._loop.create_unix_server if is_unix else self._loop.create_server
-            self._servers.append(await create(self._accept, sock=listener, backlog=BACKLOG))
-        if config.resp_tls_addr is not None:
-            listeners = await bound("resp_tls_addr", config.resp_tls_addr)
-            self._handshakes.listen(listeners, BACKLOG)
-            self.tls_address = config.resp_tls_addr._replace(port=listeners[0].getsockname()[1])
-            log.info(Event.LISTENING, plane="resp_tls", address=str(self.tls_address))
-        return self.port
+            self._servers.append(await create(partial(self._accept, kind), sock=listener, backlog=BACKLOG))
+
+    def _listen_with_tls(self, plane: str, listeners: list[socket.socket], kind: type[Connection]) -> None:
+        def room() -> int:
+            of_others = sum(len(other) for other in self._handshakes if other is not handshakes)
+            return max(HANDSHAKES_MIN, self._clients_max - len(self._sessions) - of_others)
+
+        handshakes = Handshakes(
+            partial(self._secure, kind),
+            room,
+            lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane=plane, address=host, error=error),
+        )
+        self._handshakes.append(handshakes)
+        handshakes.listen(listeners, BACKLOG)
 
     async def stop(self) -> None:
         """Stop accepting connections. Existing sessions stay open."""
@@ -113,7 +141,8 @@ class Listener:
         if self._unix_path is not None:
             self._unix_path.unlink(missing_ok=True)
             self._unix_path = None
-        await self._handshakes.close()
+        for handshakes in self._handshakes:
+            await handshakes.close()
 
     @property
     def is_sending(self) -> bool:
@@ -162,12 +191,12 @@ class Listener:
             connected.setblocking(False)
             if connected.family != socket.AF_UNIX:
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._serve(connected)
+            self._serve(self._sockets[listener], connected)
 
-    def _serve(self, connected: socket.socket) -> None:
+    def _serve(self, kind: type[Connection], connected: socket.socket) -> None:
         """Hand a client to the compiled front, or refuse it if the client limit is reached."""
         assert self._gate is not None
-        protocol = self._accept()
+        protocol = self._accept(kind)
         if isinstance(protocol, Connection):
             self._gate.connect(connected, protocol)
         else:
@@ -175,24 +204,24 @@ class Listener:
                 connected.send(TOO_MANY)
             linger(self._loop, connected)
 
-    async def _secure(self, connected: socket.socket) -> None:
+    async def _secure(self, kind: type[Connection], connected: socket.socket) -> None:
         tls = self._connections.this_node.client_tls
         assert tls is not None
         if self._gate is None:
-            await self._loop.connect_accepted_socket(self._accept, connected, ssl=tls.context("resp"))
+            await self._loop.connect_accepted_socket(partial(self._accept, kind), connected, ssl=tls.context("resp"))
         else:
-            self._serve(await secured(tls.context("resp"), connected))
+            self._serve(kind, await secured(tls.context("resp"), connected))
 
     def _listen_again(self, listener: socket.socket) -> None:
         if listener in self._sockets:
             self._loop.add_reader(listener, self._accept_all, listener)
 
-    def _accept(self) -> asyncio.Protocol:
+    def _accept(self, kind: type[Connection]) -> asyncio.Protocol:
         connections = self._connections
         if len(self._sessions) >= self._clients_max:
             connections.stats.rejected_connections += 1
             return Refusal()
-        return Connection(connections, self._limits, self._loop, self._outbox)
+        return kind(connections, self._limits, self._loop, self._outbox)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config = self._connections.config

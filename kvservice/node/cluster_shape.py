@@ -1,8 +1,7 @@
-"""The members of the cluster as Redis Cluster and Redis Sentinel would show them: a master and its replicas.
+"""The members of this shard as a master and its replicas, by their plain ports. node/cluster_layout has all shards.
 
 The leader is shown as the master, because commands sent there need no forwarding, and the other members as its
-replicas. While no leader is known, CLUSTER shows the node that is asked as the master: it queues commands until there
-is a leader, whereas a cluster client gives up if no slot has a master.
+replicas.
 
 Guarantees: the ids of the members and of the shard depend only on names, so all nodes show the same ids at any time.
 Leaves to the caller: formatting the reply (node/commands/cluster, sentinel, info, server).
@@ -15,6 +14,7 @@ from typing import NamedTuple
 
 from kvservice.node.components import GroupPort, MemberView, PeerView, Sighting
 from kvservice.node.this_node import ThisNode
+from kvservice.protocol.session import Routing, Session
 
 
 class Endpoint(NamedTuple):
@@ -31,10 +31,14 @@ class Shape(NamedTuple):
     replicas: list[MemberView]
 
 
-def is_clustered(node: ThisNode) -> bool:
-    """Return whether clients should see a Redis Cluster: by default, if there are several members."""
-    wanted = node.config.cluster_enabled
-    return wanted != "never" and (wanted or len(node.group.members()) > 1)
+def is_clustered(node: ThisNode, session: Session | None = None) -> bool:
+    """Return whether a client sees a Redis Cluster: on the cluster port, and by default if there are several nodes."""
+    if session is not None and session.routing is Routing.REDIRECTED:
+        return True
+    wanted, plan = node.config.cluster_enabled, node.shard_map.plan
+    return wanted != "never" and (
+        wanted or len(node.group.members()) > 1 or (plan is not None and len(plan.shards) > 1)
+    )
 
 
 def endpoint_of(address: str) -> Endpoint:
@@ -43,21 +47,16 @@ def endpoint_of(address: str) -> Endpoint:
     return Endpoint(host.strip("[]"), int(port)) if port.isdigit() else Endpoint("", 0)
 
 
-def shape_of(node: ThisNode, *, is_tls: bool = False) -> Shape:
-    """Return the master and the replicas. A client that uses TLS gets the TLS addresses, as in Redis 7.2."""
+def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
+    """Return the leader and the others; None while the leader or its address is unknown.
+
+    A client that uses TLS gets the TLS addresses, as in Redis 7.2.
+    """
     members = list(node.group.members())
     if is_tls:
         members = [member._replace(resp_address=member.resp_tls_address) for member in members]
-    leader, own = node.consensus.leader_id, node.config.name
-    reachable = {member.name: member for member in members if member.resp_address}
-    master = next((reachable[name] for name in (leader, own) if name in reachable), members[0])
-    return Shape(master, [member for member in members if member is not master])
-
-
-def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
-    """Return the shape if its master is the leader; None while the leader or its address is unknown."""
-    shape = shape_of(node, is_tls=is_tls)
-    return shape if shape.master.name == node.consensus.leader_id and shape.master.resp_address else None
+    master = next((each for each in members if each.name == node.consensus.leader_id and each.resp_address), None)
+    return None if master is None else Shape(master, [member for member in members if member is not master])
 
 
 def is_connected(node: ThisNode, member: MemberView) -> bool:
@@ -78,11 +77,11 @@ def followers(group: GroupPort) -> list[tuple[Endpoint, PeerView]]:
     return [(endpoints[peer.name], peer) for peer in group.peers() if peer.is_active and peer.name in endpoints]
 
 
-def node_id(group: GroupPort, name: str) -> str:
+def node_id(cluster_id: str, name: str) -> str:
     """Return the id of a member: 40 hexadecimal digits."""
-    return sha1(f"{group.cluster_id}/{name}".encode(), usedforsecurity=False).hexdigest()
+    return sha1(f"{cluster_id}/{name}".encode(), usedforsecurity=False).hexdigest()
 
 
 def shard_id(group: GroupPort) -> str:
-    """Return the id of the one shard."""
+    """Return the id of this shard."""
     return sha1(group.cluster_id.encode(), usedforsecurity=False).hexdigest()

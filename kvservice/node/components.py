@@ -96,6 +96,10 @@ class MemberView(NamedTuple):
     resp_address: str
     peer_address: str
     resp_tls_address: str = ""
+    cluster_address: str = ""
+    cluster_tls_address: str = ""
+    grpc_address: str = ""
+    grpc_tls_address: str = ""
 
 
 class PeerView(NamedTuple):

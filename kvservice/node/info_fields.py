@@ -88,7 +88,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("redan_version", lambda _: REDAN_VERSION),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),
-        Figure("redis_mode", lambda r: "cluster" if is_clustered(r.node) else "standalone"),
+        Figure("redis_mode", lambda r: "cluster" if is_clustered(r.node, r.session) else "standalone"),
         Figure("os", lambda _: f"{platform.system()} {platform.release()} {platform.machine()}"),
         Figure("arch_bits", lambda _: 64 if sys.maxsize > 1 << 32 else 32),
         *_always("POSIX clock_gettime", "monotonic_clock"),
@@ -392,7 +392,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         {"count": ("redan_error_replies_total", "Error replies by their first word.")},
     )],
     "Latencystats": [LabeledFigure("latency_percentiles_usec_", "command", Reading.latencies)],
-    "Cluster": [Figure("cluster_enabled", lambda r: is_clustered(r.node))],
+    "Cluster": [Figure("cluster_enabled", lambda r: is_clustered(r.node, r.session))],
     "Keyspace": [LabeledFigure("db", "db", Reading.by_database, {
         "keys": ("redan_keys", "Keys, expired ones that are not yet removed included."),
         "expires": ("redan_keys_expiring", "Keys that have a time to live."),

@@ -17,7 +17,7 @@ from kvservice.keyspace.lazy_free import waiting_keys
 from kvservice.node.cluster_shape import followers
 from kvservice.observability.latency_buckets import percentiles_us
 from kvservice.observability.stats import resident_bytes
-from kvservice.protocol.session import SESSION_BYTES
+from kvservice.protocol.session import SESSION_BYTES, Session
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import Scripts
@@ -38,8 +38,10 @@ TTL_SAMPLES: Final = 64
 class Reading:
     """The state of a node at one moment."""
 
-    def __init__(self, node: ThisNode) -> None:
+    def __init__(self, node: ThisNode, session: Session | None = None) -> None:
         self.node = node
+        self.session = session
+        """The client that asks with INFO."""
         self.config = node.config
         self.stats = node.stats
         self.context = node.machine.context

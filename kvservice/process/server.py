@@ -202,7 +202,15 @@ class Server:
         address = address._replace(port=port)
         log.info(Event.LISTENING, plane="resp", address=str(address))
         await self.planes.start()
-        ports = ClientPorts(address, self.planes.grpc_address, self.listener.tls_address, self.planes.grpc_tls_address)
+        optional = self.listener.addresses
+        ports = ClientPorts(
+            address,
+            self.planes.grpc_address,
+            optional.get("resp_tls"),
+            self.planes.grpc_tls_address,
+            optional.get("cluster"),
+            optional.get("cluster_tls"),
+        )
         await self.peers.start(ports)
         self.lag.start()
 

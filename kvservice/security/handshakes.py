@@ -37,6 +37,9 @@ class Handshakes:
         """The oldest first."""
         self._turn = asyncio.Lock()
 
+    def __len__(self) -> int:
+        return len(self._unfinished)
+
     def listen(self, listeners: list[socket.socket], backlog: int) -> None:
         """Accept on sockets that are bound."""
         for listener in listeners:

@@ -153,6 +153,13 @@ class Config(BaseModel):
     admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Listen address for console, HTTP API, metrics, probes.")
     admin_hosts: HostNames = _node((), "Host names that the console and the HTTP API accept, besides localhost.")
     resp_tls_addr: OptionalListening = _node(None, "TLS listen address for Redis clients, in addition to resp_addr.")
+    cluster_addr: OptionalListening = _node(
+        None, "Listen address for Redis Cluster clients of a cluster with shards (experimental). It answers MOVED for "
+        "the keys of other shards, whereas resp_addr relays them.",
+    )  # fmt: skip
+    cluster_tls_addr: OptionalListening = _node(
+        None, "TLS listen address for Redis Cluster clients, like cluster_addr."
+    )
     grpc_tls_addr: OptionalListening = _node(None, "TLS listen address for gRPC clients, in addition to grpc_addr.")
     admin_tls_addr: OptionalListening = _node(None, "TLS listen address of the admin port, in addition to admin_addr.")
     tls_cert: OptionalFile = _node(
@@ -232,6 +239,14 @@ class Config(BaseModel):
     advertise_grpc_tls_addr: OptionalAddress = _cluster(
         None, "Address at which gRPC clients reach this node over TLS, if it is not the advertised host with the port "
         "of grpc_tls_addr.",
+    )  # fmt: skip
+    advertise_cluster_addr: OptionalAddress = _cluster(
+        None, "Address at which Redis Cluster clients reach this node, if it is not the advertised host with the port "
+        "of cluster_addr.",
+    )  # fmt: skip
+    advertise_cluster_tls_addr: OptionalAddress = _cluster(
+        None, "Address at which Redis Cluster clients reach this node over TLS, if it is not the advertised host with "
+        "the port of cluster_tls_addr.",
     )  # fmt: skip
     heartbeat_interval_ms: Whole = _cluster(
         100, "Interval between the leader's heartbeats.", unit="milliseconds", ge=10, le=10_000
@@ -486,6 +501,8 @@ class Config(BaseModel):
             raise ValueError("tls_cert and tls_key are set together, or none of them")
         if (self.resp_tls_addr or self.grpc_tls_addr or self.admin_tls_addr) and self.tls_cert is None:
             raise ValueError("resp_tls_addr, grpc_tls_addr and admin_tls_addr need tls_cert and tls_key")
+        if self.cluster_tls_addr and self.tls_cert is None:
+            raise ValueError("cluster_tls_addr needs tls_cert and tls_key")
         if self.tls_cert is not None and self.tls_auth_clients == "yes" and self.tls_ca is None:
             raise ValueError(
                 "tls_auth_clients is yes, so clients have to show a certificate: name its authorities in tls_ca, "

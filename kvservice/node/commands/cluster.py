@@ -1,19 +1,19 @@
 """CLUSTER, ASKING, READONLY and READWRITE: how Redis Cluster clients discover the members.
 
 A single node answers like a Redis server without cluster mode, so clients use it as one server with all its databases.
-So does any node with ``cluster_enabled = never``. Otherwise cluster clients see one shard with all slots. Its master is
-the leader, and they follow it after a failover. No node ever answers MOVED: any command may be sent to any node, also
-with keys of several slots.
+So does the plain port of any node with ``cluster_enabled = never``. Otherwise cluster clients see the shards of
+node/cluster_layout. A shard's master is its leader, and they follow it after a failover.
 
-Each node reports the other members as up or down according to its own view. Without a known leader, a node shows itself
-as the master. As in Redis, that only says where to send a slot's commands; CLUSTER INFO says that the slots are not
-served.
+Each node reports the other members of its shard as up or down according to its own view, and those of another shard as
+up while it has a link to that shard. CLUSTER INFO says ``fail`` only if this shard has no leader, because some clients
+use no slot at all while a node says so.
 
 Reference: the Redis command pages of CLUSTER; texts of redis-server 7.
 """
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
@@ -21,24 +21,15 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.cluster_reads import COUNT_IN_SLOT, KEYS_IN_SLOT
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.node.cluster_shape import (
-    Shape,
-    endpoint_of,
-    is_clustered,
-    is_connected,
-    node_id,
-    shape_of,
-    shard_id,
-    sighting_of,
-)
-from kvservice.node.components import MemberView
+from kvservice.node.cluster_layout import ShownMember, ShownShard, layout_of
+from kvservice.node.cluster_shape import is_clustered, node_id, shard_id
 from kvservice.node.ports import ServerCall
-from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
+from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args, Plane
 
 DISABLED: Final = "This instance has cluster support disabled"
-UNCHANGEABLE: Final = "members are changed with `redan ctl`, and slots are not split"
+UNCHANGEABLE: Final = "members and slots are changed with `redan ctl`"
 _REASONS: Final = {
     "COUNT-FAILURE-REPORTS": "nodes report no failures to each other, CLUSTER NODES says who is connected",
     "LINKS": "links between nodes are not listed, CLUSTER NODES says who is connected",
@@ -64,7 +55,7 @@ NODES
 REPLICAS <node-id>
     Return a line for each replica of a master.
 SHARDS
-    Return the one shard and its members.
+    Return the shards and their members.
 SLOTS
     Return who serves the slots.
 """
@@ -72,10 +63,14 @@ SLOTS
 command = CommandGroup("cluster", plane=Plane.SERVER)
 
 
-def _shape(call: ServerCall) -> Shape:
-    if not is_clustered(call.node):
+def _check_enabled(call: ServerCall) -> None:
+    if not is_clustered(call.node, call.session):
         raise RequestError(DISABLED)
-    return shape_of(call.node, is_tls=call.session.is_tls)
+
+
+def _layout(call: ServerCall) -> list[ShownShard]:
+    _check_enabled(call)
+    return layout_of(call.node, call.session)
 
 
 command.container("cluster", "Commands about the members, as Redis Cluster has them.", HELP, since="3.0.0")
@@ -85,20 +80,19 @@ command.container("cluster", "Commands about the members, as Redis Cluster has t
 def info(call: ServerCall, _args: Args) -> Reply:
     """Tells whether all slots are served."""
     node = call.node
-    _shape(call)
-    consensus = node.consensus
-    is_served = consensus.leader_id is not None
+    layout, consensus = _layout(call), node.consensus
+    served_count = sum(shard.slot_count for shard in layout if shard.is_served)
     # Not since CONFIG RESETSTAT: Redis counts these from the start.
     traffic = node.stats.peer_traffic()
     fields = {
-        "cluster_state": "ok" if is_served else "fail",
+        "cluster_state": "fail" if consensus.leader_id is None else "ok",
         "cluster_slots_assigned": SLOTS,
-        "cluster_slots_ok": SLOTS if is_served else 0,
+        "cluster_slots_ok": served_count,
         "cluster_slots_pfail": 0,
-        "cluster_slots_fail": 0 if is_served else SLOTS,
-        "cluster_known_nodes": len(node.group.members()),
-        "cluster_size": 1,
-        "cluster_current_epoch": consensus.term,
+        "cluster_slots_fail": SLOTS - served_count,
+        "cluster_known_nodes": sum(len(shard.members) for shard in layout),
+        "cluster_size": sum(bool(shard.ranges) for shard in layout),
+        "cluster_current_epoch": max(shard.term for shard in layout),
         "cluster_my_epoch": consensus.term,
         "cluster_stats_messages_sent": traffic.sent_messages,
         "cluster_stats_messages_received": traffic.received_messages,
@@ -110,9 +104,9 @@ def info(call: ServerCall, _args: Args) -> Reply:
 @command("cluster|nodes", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def nodes(call: ServerCall, _args: Args) -> Reply:
     """Lists the members, as Redis keeps them in a file."""
-    node = call.node
-    shape = _shape(call)
-    return Verbatim("".join(_line(node, shape, member) + "\n" for member in [shape.master, *shape.replicas]).encode())
+    return Verbatim(
+        "".join(_line(shard, member) + "\n" for shard in _layout(call) for member in shard.members).encode()
+    )
 
 
 @command(
@@ -120,15 +114,13 @@ def nodes(call: ServerCall, _args: Args) -> Reply:
 )
 def replicas(call: ServerCall, args: Args) -> Reply:
     """Lists the replicas of a master."""
-    node = call.node
-    shape = _shape(call)
-    ids = {node_id(node.group, member.name) for member in (shape.master, *shape.replicas)}
     wanted = args[2].decode("utf-8", "replace")
-    if wanted not in ids:
-        raise RequestError(f"Unknown node {wanted}")
-    if wanted != node_id(node.group, shape.master.name):
-        raise RequestError("The specified node is not a master")
-    return [_line(node, shape, member).encode() for member in shape.replicas]
+    for shard in _layout(call):
+        if wanted == shard.master.id:
+            return [_line(shard, member).encode() for member in shard.replicas]
+        if any(wanted == member.id for member in shard.replicas):
+            raise RequestError("The specified node is not a master")
+    raise RequestError(f"Unknown node {wanted}")
 
 
 command.add(
@@ -137,88 +129,83 @@ command.add(
 )  # fmt: skip
 
 
-def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
-    group, is_master = node.group, member is shape.master
-    resp, peer = endpoint_of(member.resp_address), endpoint_of(member.peer_address)
-    flags = ["myself"] if member.name == node.config.name else []
-    flags.append("master" if is_master else "slave")
-    if not resp.port:
-        flags.append("noaddr")
-    master_id = "-" if is_master else node_id(group, shape.master.name)
-    link = "connected" if is_connected(node, member) else "disconnected"
-    slots = f" 0-{SLOTS - 1}" if is_master else ""
+def _line(shard: ShownShard, member: ShownMember) -> str:
+    is_master = member is shard.master
+    host, port = member.endpoint
+    flags = ["myself"] * member.is_myself + ["master" if is_master else "slave"] + ["noaddr"] * (not port)
+    link = "connected" if member.is_connected else "disconnected"
+    ranges = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in shard.ranges)
     # The two zeros are times of the last ping and pong, which Redis gives in ms and which members here do not send.
     return (
-        f"{node_id(group, member.name)} {resp.host}:{resp.port}@{peer.port} {','.join(flags)} {master_id} 0 0 "
-        f"{node.consensus.term} {link}{slots}"
+        f"{member.id} {host}:{port}@{member.peer_port} {','.join(flags)} {'-' if is_master else shard.master.id} 0 0 "
+        f"{shard.term} {link}{ranges if is_master else ''}"
     )
 
 
 @command("cluster|slots", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def slots(call: ServerCall, _args: Args) -> Reply:
-    """Tells who serves the slots: one shard has all."""
-    node = call.node
-    shape = _shape(call)
-    members: list[Reply] = []
-    for member in (shape.master, *shape.replicas):
-        host, port = endpoint_of(member.resp_address)
-        if member is shape.master or is_connected(node, member):
-            members.append([host.encode(), port, node_id(node.group, member.name).encode(), []])
-    return [[0, SLOTS - 1, *members]]
+    """Tells who serves the slots."""
+    rows: dict[int, Reply] = {}
+    for shard in _layout(call):
+        members: list[Reply] = [
+            [member.endpoint.host.encode(), member.endpoint.port, member.id.encode(), []]
+            for member in shard.members
+            if member is shard.master or member.is_connected
+        ]
+        rows |= {first: [first, last, *members] for first, last in shard.ranges}
+    return [rows[first] for first in sorted(rows)]
 
 
 @command("cluster|shards", "stale", since="7.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def shards(call: ServerCall, _args: Args) -> Reply:
-    """Describes the one shard.
+    """Describes the shards.
 
     The offset of another member is what this node knows that it has: exactly on the leader; on others what the leader
     has said that it committed, and what the rest say of themselves once a second; 0 if nothing is known.
     """
-    node = call.node
-    shape = _shape(call)
-    members: list[Reply] = []
-    plain = {member.name: endpoint_of(member.resp_address) for member in node.group.members()}
-    for member in (shape.master, *shape.replicas):
-        host = endpoint_of(member.resp_address).host or plain[member.name].host
-        tls_port = endpoint_of(member.resp_tls_address).port
-        members.append(
-            {
-                b"id": node_id(node.group, member.name).encode(),
-                b"port": plain[member.name].port,
-                **({b"tls-port": tls_port} if tls_port else {}),
-                b"ip": host.encode(),
-                b"endpoint": host.encode(),
-                b"role": b"master" if member is shape.master else b"replica",
-                b"replication-offset": sighting_of(node, member).index,
-                b"health": b"online" if is_connected(node, member) else b"failed",
-            }
-        )
-    return [{b"slots": [0, SLOTS - 1], b"nodes": members}]
+    return [
+        {b"slots": [*chain.from_iterable(shard.ranges)], b"nodes": [_described(shard, each) for each in shard.members]}
+        for shard in _layout(call)
+    ]
+
+
+def _described(shard: ShownShard, member: ShownMember) -> Reply:
+    host = (member.endpoint.host or member.plain.host).encode()
+    return {
+        b"id": member.id.encode(),
+        b"port": member.plain.port,
+        **({b"tls-port": member.tls.port} if member.tls.port else {}),
+        b"ip": host,
+        b"endpoint": host,
+        b"role": b"master" if member is shard.master else b"replica",
+        b"replication-offset": member.index,
+        b"health": b"online" if member.is_connected else b"failed",
+    }
 
 
 @command("cluster|myid", "stale", since="3.0.0")
 def myid(call: ServerCall, _args: Args) -> Reply:
     """Returns the id of the node."""
-    _shape(call)
-    return node_id(call.node.group, call.node.config.name).encode()
+    _check_enabled(call)
+    return node_id(call.node.group.cluster_id, call.node.config.name).encode()
 
 
 @command("cluster|myshardid", "stale", since="7.2.0", tips="nondeterministic_output")
 def myshardid(call: ServerCall, _args: Args) -> Reply:
     """Returns the id of the shard."""
-    _shape(call)
+    _check_enabled(call)
     return shard_id(call.node.group).encode()
 
 
 def accepted(call: ServerCall, _args: Args) -> Reply:
     """Answer OK: every node reads and writes, so that nothing is to be turned on."""
-    _shape(call)
+    _check_enabled(call)
     return OK
 
 
 def refused(call: ServerCall, args: Args) -> Reply:
     """Refuse a subcommand that would change the cluster outside the Raft log, or report state that does not exist."""
-    _shape(call)
+    _check_enabled(call)
     name = args[1].decode("utf-8", "surrogateescape").upper()
     raise RequestError(f"CLUSTER {name} is not supported: {_REASONS.get(name, UNCHANGEABLE)}")
 
@@ -229,11 +216,11 @@ def refused(call: ServerCall, args: Args) -> Reply:
 )  # fmt: skip
 def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     """Counts the keys of a slot."""
-    _shape(call)
+    _check_enabled(call)
     slot = integer(args[2])
     if not 0 <= slot < SLOTS:
         raise RequestError("Invalid slot")
-    return _asked(call, [COUNT_IN_SLOT, b"%d" % slot])
+    return _asked(call, slot, [COUNT_IN_SLOT, b"%d" % slot])
 
 
 @command(
@@ -242,11 +229,11 @@ def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
 )  # fmt: skip
 def get_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     """Lists keys of a slot."""
-    _shape(call)
+    _check_enabled(call)
     slot, count = integer(args[2]), integer(args[3])
     if not 0 <= slot < SLOTS or count < 0:
         raise RequestError("Invalid slot or number of keys")
-    return _asked(call, [KEYS_IN_SLOT, b"%d" % slot, b"%d" % count])
+    return _asked(call, slot, [KEYS_IN_SLOT, b"%d" % slot, b"%d" % count])
 
 
 command.add(refused, "cluster|addslots slot:integer+", _CHANGE, since="3.0.0", summary="Is refused.")
@@ -304,8 +291,15 @@ command.add(
 )  # fmt: skip
 
 
-def _asked(call: ServerCall, command: Args) -> Pending:
-    """Run a data command, forwarding it if necessary, and reply with its result."""
-    pending = Pending()
-    call.service.ask(call.session.db, [command], lambda replies: pending.resolve(replies[0]))
+def _asked(call: ServerCall, slot: int, command: Args) -> Pending:
+    """Run a read of a slot, and reply with its result. The plain port asks the owner, the cluster port this shard."""
+    pending, shard_map, session = Pending(), call.node.shard_map, call.session
+
+    def answered(replies: list[Reply]) -> None:
+        pending.resolve(replies[0])
+
+    if shard_map.plan is not None and session.routing is Routing.RELAYED:
+        call.node.ask_shard(shard_map.owner_of(slot), session.db, [command], answered)
+    else:
+        call.service.ask(session.db, [command], answered)
     return pending

@@ -30,6 +30,7 @@ from kvservice.node.this_node import ThisNode
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
@@ -78,7 +79,7 @@ command.container("config", "Commands about settings.", HELP, since="2.0.0")
 @command("config|get parameter(parameter)+", _ADMIN, since="2.0.0", complexity=_OF_SETTINGS)
 def get(call: ServerCall, args: Args) -> Reply:
     """Returns settings by name or pattern."""
-    values = current_settings(call.node)
+    values = current_settings(call.node, call.session)
     found: dict[Reply, Reply] = {}
     for pattern in args[2:]:
         lowered = pattern.lower().decode("utf-8", "surrogateescape")
@@ -94,14 +95,14 @@ def _encode(value: str) -> bytes:
     return value.encode("utf-8", "surrogateescape")
 
 
-def current_settings(node: ThisNode) -> dict[str, str]:
+def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
     """Return every name that CONFIG GET knows, with its value as Redis prints it."""
     percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
     decided = node.cluster_settings.values
     shared = {name: decided.get(name, default) for name, default in THRESHOLDS.items()}
     shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
-    values["cluster-enabled"] = format_switch(is_clustered(node))
+    values["cluster-enabled"] = format_switch(is_clustered(node, session))
     return values | {old: values[name] for old, name in OLD_NAMES.items()}
 
 

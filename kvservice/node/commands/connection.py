@@ -119,7 +119,7 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
         b"version": redis_version(call.node.machine.level).encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": b"cluster" if is_clustered(call.node) else b"standalone",
+        b"mode": b"cluster" if is_clustered(call.node, session) else b"standalone",
         b"role": b"replica" if call.node.group.is_removed else b"master",
         b"modules": [],
     }

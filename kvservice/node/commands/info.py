@@ -14,6 +14,7 @@ from kvservice.node.info_sample import Parts, Reading, Value
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply, Verbatim
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
 
 NOT_BY_DEFAULT: Final = frozenset({"commandstats", "latencystats"})
@@ -45,9 +46,9 @@ def shown(value: Value | Parts) -> str:
     return str(int(value) if isinstance(value, bool) else value)
 
 
-def render(node: ThisNode, words: Iterable[bytes]) -> str:
+def render(node: ThisNode, words: Iterable[bytes], session: Session | None = None) -> str:
     """Return INFO's text for some sections."""
-    chosen, reading = chosen_sections(words), Reading(node)
+    chosen, reading = chosen_sections(words), Reading(node, session)
     return "\r\n".join(
         f"# {section}\r\n" + "".join(f"{field}:{shown(value)}\r\n" for field, value in section_fields(section, reading))
         for section in FIGURES
@@ -61,4 +62,4 @@ def render(node: ThisNode, words: Iterable[bytes]) -> str:
 )  # fmt: skip
 def info(call: ServerCall, args: Args) -> Reply:
     """Describes the node."""
-    return Verbatim(render(call.node, args[1:] or [b"default"]).encode("utf-8", "surrogateescape"))
+    return Verbatim(render(call.node, args[1:] or [b"default"], call.session).encode("utf-8", "surrogateescape"))

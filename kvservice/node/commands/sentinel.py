@@ -114,7 +114,7 @@ def check_quorum(call: ServerCall, args: Args) -> Reply:
 @command("sentinel|myid", _FLAGS, since="6.2.0")
 def myid(call: ServerCall, _args: Args) -> Reply:
     """Returns the id of the node."""
-    return node_id(call.node.group, call.node.config.name).encode()
+    return node_id(call.node.group.cluster_id, call.node.config.name).encode()
 
 
 command.refuse(
@@ -177,7 +177,7 @@ def _described(node: ThisNode, member: MemberView, name: str, flags: str, more: 
         "name": name,
         "ip": host,
         "port": port,
-        "runid": node_id(node.group, member.name),
+        "runid": node_id(node.group.cluster_id, member.name),
         "flags": flags,
         "link-pending-commands": 0,
         "link-refcount": 1,
@@ -228,4 +228,4 @@ def _replica(node: ThisNode, shape: Shape, member: MemberView) -> Reply:
 
 def _sentinel(node: ThisNode, member: MemberView) -> Reply:
     more: Fields = {"last-hello-message": 0, "voted-leader": "?", "voted-leader-epoch": 0}
-    return _described(node, member, node_id(node.group, member.name), _flags(node, member, "sentinel"), more)
+    return _described(node, member, node_id(node.group.cluster_id, member.name), _flags(node, member, "sentinel"), more)

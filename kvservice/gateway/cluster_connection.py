@@ -1,0 +1,34 @@
+"""A connection to the cluster port, whose client routes its commands to the shards itself.
+
+The state machine refuses a command for another shard with ``Moved``, and knows only the slot. This class adds the
+address, wherever the refusal came from: admission, a command that ran after its slot had left, or a wait that ended.
+"""
+
+from __future__ import annotations
+
+from kvservice.errors import Moved
+from kvservice.gateway.connection import Connection
+from kvservice.node.cluster_layout import redirection
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.session import Routing
+
+
+class ClusterConnection(Connection):
+    """The session and asyncio protocol of one Redis Cluster client."""
+
+    routing = Routing.REDIRECTED
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Send replies. Hot path."""
+        if ErrorReply in map(type, replies):
+            replies = self._redirected(replies)
+        super().deliver(replies)
+
+    def _redirected(self, replies: list[Reply]) -> list[Reply]:
+        node = self._connections.this_node
+        return [
+            ErrorReply(redirection(node, self, reply.cause.slot))
+            if type(reply) is ErrorReply and isinstance(reply.cause, Moved)
+            else reply
+            for reply in replies
+        ]
