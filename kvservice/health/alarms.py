@@ -19,6 +19,7 @@ from kvservice.health.facts import Facts, MemberFacts
 from kvservice.health.report import Report
 from kvservice.health.speed import slowness_of
 from kvservice.node.info_sample import human_size
+from kvservice.node.shard_summary import ShardsSummary
 
 DAY_SECONDS: Final = 86_400
 CERTIFICATE_SECONDS: Final = 30 * DAY_SECONDS
@@ -26,10 +27,13 @@ BACKUP_SECONDS: Final = 26 * 3600
 """One day between daily backups, plus two hours for a backup to run."""
 MEMORY_SHARE: Final = 0.9
 DISK_MARGIN: Final = 2
-START: Final = {"systemd": "systemctl start redan", "kubernetes": "kubectl describe pod {name}"}
-DISABLE: Final = {"systemd": "systemctl disable --now redan"}
+OUTBOX_SECONDS: Final = 10
+"""A move takes milliseconds, and a failover of either shard a few seconds."""
+STUCK_SECONDS: Final = 60
+START: Final = {"systemd": "systemctl start {unit}", "kubernetes": "kubectl describe pod {name}"}
+DISABLE: Final = {"systemd": "systemctl disable --now {unit}"}
 SNAPSHOT_LOG: Final = {
-    "systemd": "journalctl -u redan -g snapshot",
+    "systemd": "journalctl -u {unit} -g snapshot",
     "kubernetes": "kubectl logs {name} | grep snapshot",
 }
 """These three are commands by supervisor. For a node that was started in another way, no command is known."""
@@ -60,6 +64,9 @@ KINDS: Final = {
     "peer_certificate": Kind(0, "a-certificate-ends", "The peer certificate expires within 30 days."),
     "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
+    "shard_unreachable": Kind(8, "a-shard-is-unreachable", "Another shard has no leader, or cannot be reached."),
+    "outbox": Kind(0, "slots-do-not-move", "Slots have been on their way to another shard for 10 s."),
+    "plan_stuck": Kind(0, "slots-do-not-move", "The plan of the shards is not done, and no slot has moved for 60 s."),
 }
 _CERTIFICATES: Final = {
     "clients": ("client_certificate", "tls_cert and tls_key"),
@@ -93,6 +100,8 @@ def causes(facts: Facts) -> Iterator[Alarm]:
     if facts.can_judge:
         yield from _of_members(facts)
         yield from _of_service(facts)
+        if facts.shards is not None:
+            yield from _of_shards(facts, facts.shards)
     elif "not a member" in facts.own.not_ready:
         text = f"Stop the node on {facts.node}'s machine, and point its clients at a member of the cluster."
         yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, *_for(facts, DISABLE, facts.node))
@@ -108,7 +117,8 @@ def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: L
 
 def _for(facts: Facts, commands: Mapping[str, str], name: str) -> list[str]:
     """Return the one of ``commands`` that fits the supervisor, for the member ``name``; nothing if none fits."""
-    return [commands[facts.supervisor].format(name=name)] if facts.supervisor in commands else []
+    unit = f"redan@{facts.shards.own}" if facts.shards and facts.shards.own else "redan"
+    return [commands[facts.supervisor].format(name=name, unit=unit)] if facts.supervisor in commands else []
 
 
 def _of_members(facts: Facts) -> Iterator[Alarm]:
@@ -206,6 +216,27 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
         backup = f"redan backup TARGET {facts.ctl_options}"
         alarm = _alarm("backup_old", "", f"The last backup is {_span(age_s)} old", text, backup)
         yield replace(alarm, since=int(facts.backup_s + BACKUP_SECONDS))
+
+
+def _of_shards(facts: Facts, shards: ShardsSummary) -> Iterator[Alarm]:
+    listing = f"redan ctl shard list {facts.ctl_options}"
+    if lost := [each for each in shards.shards if each.problem and each.number != shards.own]:
+        title = f"Shard {lost[0].number} is unreachable" if len(lost) == 1 else f"{len(lost)} shards are unreachable"
+        text = f"Commands for {sum(each.slots for each in lost):,} slots fail; the others are served. "
+        text += " ".join(f"Shard {each.number}: {each.problem}." for each in lost)
+        yield _alarm("shard_unreachable", "", title, text, listing, level="down")
+    # The report of an unreachable shard may be out of date.
+    heard = [each for each in shards.shards if not each.problem]
+    if late := [each for each in heard if each.outbox_slots and each.outbox_seconds >= OUTBOX_SECONDS]:
+        title = f"{sum(each.outbox_slots for each in late):,} slots have not arrived at their new shard"
+        text = f"Shard {' and '.join(str(each.number) for each in late)} holds their keys until the target takes them. "
+        text += "Nothing is lost. Get the target to work again; the move cannot be undone."
+        yield _alarm("outbox", "", title, text, listing, level="down")
+    if not shards.is_done and facts.now_s - facts.moved_s >= STUCK_SECONDS:
+        reasons = [f"Shard {each.number}: {why}." for each in shards.shards if (why := each.problem or each.waiting)]
+        text = " ".join([f"{shards.slots_to_move:,} slots have yet to move.", *reasons, "It resumes by itself."])
+        alarm = _alarm("plan_stuck", "", "Slots do not move", text, listing)
+        yield replace(alarm, since=int(facts.moved_s))
 
 
 def _of_memory(facts: Facts) -> Alarm | None:

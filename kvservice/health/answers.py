@@ -12,6 +12,8 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
+from kvservice.node.shard_summary import ShardsSummary
+
 Level: TypeAlias = Literal["attention", "down"]
 State: TypeAlias = Literal["well", "attention", "down"]
 
@@ -95,6 +97,8 @@ class ClusterState(Struct, frozen=True):
     """The most severe first."""
     events: list[ClusterEvent]
     """The newest first."""
+    shards: ShardsSummary | None = None
+    """Null unless the cluster is prepared for shards. All other fields describe the responding node's shard."""
 
 
 class Series(Struct, frozen=True):

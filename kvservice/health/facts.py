@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from kvservice.health.report import Report
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
+from kvservice.node.shard_summary import ShardsSummary
 
 Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
 
@@ -55,6 +56,9 @@ class Facts(Struct, frozen=True):
     supervisor: Supervisor = ""
     """What has started this node. Advice assumes that the other members are started in the same way."""
     cluster_id: str = ""
+    shards: ShardsSummary | None = None
+    moved_s: float = 0.0
+    """When this node last saw the plan of the shards change, or a slot move."""
 
     @property
     def can_judge(self) -> bool:

@@ -44,6 +44,7 @@ from kvservice.health.survey import Survey
 from kvservice.health.traffic import NO_TRAFFIC, growth
 from kvservice.node.cluster_shape import endpoint_of
 from kvservice.node.health import NodeHealth
+from kvservice.node.shard_summary import summary_of
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
@@ -92,6 +93,9 @@ class Vitals:
         """The last report of this node."""
         self._signs: tuple[object, ...] = ()
         self._quiet_turns = 0
+        self._progress = (0, 0)
+        """The version of the shards' goal, and how many slots it had yet to move at ``_moved_s``."""
+        self._moved_s = 0.0
         self._counted = NO_TRAFFIC
         """This node's traffic counters as of the last time they were added to the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
@@ -118,6 +122,7 @@ class Vitals:
             keys=sum(database.key_count for database in self._node.machine.databases),
             alarms=alarms,
             events=list(self._events.newest),
+            shards=facts.shards,
         )
 
     def history(self) -> History:
@@ -190,6 +195,9 @@ class Vitals:
         at = self._members.own
         grpc_tls, resp_tls = (at.grpc_tls, at.resp_tls) if is_tls else ("", "")
         host, port = endpoint_of(resp_tls or at.resp)
+        shards, plan = summary_of(self._node.shard_map), self._node.shard_map.plan
+        if shards and plan and (progress := (plan.goal_version, shards.slots_to_move)) != self._progress:
+            self._progress, self._moved_s = progress, now_s
         return Facts(
             now_s=now_s,
             node=self._members.name,
@@ -203,6 +211,8 @@ class Vitals:
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
             supervisor=self._supervisor,
             cluster_id=self._members.cluster_id,
+            shards=shards,
+            moved_s=self._moved_s,
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:

@@ -40,7 +40,7 @@ def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
         if any(alarm.kind == "no_leader" for alarm in alarms):
             return Verdict("down", "Not serving", "A majority is reachable, but no leader is elected.")
         return Verdict("attention", "Electing a new leader", "Commands are waiting. This usually takes under a second.")
-    return Verdict(*_while_serving(facts, alarms), _spare(facts), speed_in_words(facts))
+    return Verdict(*_while_serving(facts, alarms), _spare(facts) + _shard(facts), speed_in_words(facts))
 
 
 def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
@@ -55,6 +55,16 @@ def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
     if any(alarm.kind == "slow" for alarm in alarms):
         return "attention", "Serving, but slow"
     return ("attention", "Serving, but needs attention") if alarms else ("well", "Healthy")
+
+
+def _shard(facts: Facts) -> str:
+    if (shards := facts.shards) is None:
+        return ""
+    slots = sum(each.slots for each in shards.shards if each.number == shards.own)
+    active = sum(each.state == "active" for each in shards.shards)
+    moving = "" if shards.is_done else f" {shards.slots_to_move:,} slots have yet to move."
+    in_use = "1 shard is" if active == 1 else f"{active} shards are"
+    return f" This is shard {shards.own}, with {slots:,} slots; {in_use} active.{moving}"
 
 
 def _spare(facts: Facts) -> str:

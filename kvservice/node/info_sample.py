@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_keys
 from kvservice.node.cluster_shape import followers
+from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
 from kvservice.observability.stats import resident_bytes
 from kvservice.protocol.session import SESSION_BYTES, Session
@@ -53,6 +54,17 @@ class Reading:
         self.now_s = time.time()
         self.now_ms = max(int(self.now_s * 1000), self.context.clock.stamp_ms)
         self.uptime_s = max(0, int(self.now_s - node.started_s))
+
+    @cached_property
+    def shards(self) -> ShardsSummary | None:
+        """The shards; None if the cluster is not prepared for them."""
+        return summary_of(self.node.shard_map)
+
+    @cached_property
+    def own_shard(self) -> ShardSummary | None:
+        """The shard of this node."""
+        shards = self.shards
+        return next((each for each in shards.shards if each.number == shards.own), None) if shards else None
 
     @cached_property
     def used_bytes(self) -> int:

@@ -40,9 +40,26 @@ _BUCKET_MIDDLES_US: Final = tuple(
 )
 
 
+class _LabeledByShard(CollectorRegistry):
+    """Gives every sample the label ``shard`` once the cluster is prepared, so that rules can tell Raft groups apart."""
+
+    def __init__(self, node: ThisNode) -> None:
+        super().__init__()
+        self._node = node
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every family."""
+        shard_map = self._node.shard_map
+        label = {"shard": str(shard_map.number)} if shard_map.plan is not None else {}
+        for family in super().collect():
+            if label:
+                family.samples = [sample._replace(labels=sample.labels | label) for sample in family.samples]
+            yield family
+
+
 def node_registry(node: ThisNode, loop_lag: LoopLag) -> CollectorRegistry:
     """Return a registry with the metrics that exist from the start, also while the data is loading."""
-    registry = CollectorRegistry()
+    registry = _LabeledByShard(node)
     registry.register(NodeMetrics(node, loop_lag))
     ProcessCollector(registry=registry)
     GCCollector(registry=registry)

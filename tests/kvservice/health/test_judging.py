@@ -11,6 +11,7 @@ from kvservice.health.report import DiskSpace, Report
 from kvservice.health.speed import speed_in_words
 from kvservice.health.summary import verdict_of
 from kvservice.health.traffic import Traffic
+from kvservice.node.shard_summary import ShardsSummary, ShardSummary
 from kvservice.observability.latency_buckets import bucket_of
 from tests.harness.process import ROOT
 
@@ -33,6 +34,12 @@ def lasting(seconds, **scene):
     alarms = Alarms()
     alarms.update(facts(**scene))
     return alarms.update(facts(after_s=seconds, **scene))
+
+
+def with_shard(to_move=0, own=0, **second):
+    """Return the scene of two shards, with these figures for shard 1."""
+    shards = [ShardSummary(0, "active", 8192, 8192), ShardSummary(1, "active", 8192, 8192, **second)]
+    return {"shards": ShardsSummary(own, not to_move, to_move, shards)}
 
 
 def taking(milliseconds, count=100):
@@ -122,12 +129,28 @@ ALARMS = [
     ({"n2": Report(rotating=["requirepass_alternate", "peer_tls_optional"])}, ["n2 accepts peers without credentials"]),
     ({"backup_s": NOW - 25 * 3600}, []),
     ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
+    (with_shard(), []),
+    (with_shard(problem="no leader"), ["Shard 1 is unreachable"]),
+    (with_shard(outbox_slots=256, outbox_seconds=9.0), []),
+    (with_shard(outbox_slots=256, outbox_seconds=10.0), ["256 slots have not arrived at their new shard"]),
+    (with_shard(outbox_slots=256, outbox_seconds=99.0, problem="refused"), ["Shard 1 is unreachable"]),
+    (with_shard(to_move=5) | {"moved_s": NOW + 1}, []),
+    (with_shard(to_move=5, waiting="no room") | {"moved_s": NOW}, ["Slots do not move"]),
 ]
 
 
 @pytest.mark.parametrize(("scene", "titles"), ALARMS)
 def test_what_lasts_raises_its_alarm_and_no_other(scene, titles):
     assert [alarm.title for alarm in lasting(60, **scene)] == titles
+
+
+def test_the_verdict_and_the_advice_name_the_shard():
+    spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
+    assert spare.endswith("fail. This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
+    [down] = lasting(60, gone="n3", supervisor="systemd", **with_shard(own=1))
+    assert down.commands[0] == "systemctl start redan@1"
+    [stuck] = lasting(60, moved_s=NOW, **with_shard(to_move=5, waiting="no room"))
+    assert "Shard 1: no room." in stuck.text
 
 
 def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():

@@ -13,6 +13,7 @@ from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.helm.charts import program
 
 UNIT = ROOT / "systemd" / "redan.service"
+TEMPLATE = UNIT.with_name("redan@.service")
 
 
 def wait_for(listener: socket.socket, wanted: bytes) -> None:
@@ -49,12 +50,22 @@ def test_a_missing_socket_costs_only_the_message(tmp_path: Path, monkeypatch: py
         assert listener.recv(100, socket.MSG_DONTWAIT) == b"STOPPING=1"
 
 
+def test_the_template_for_shards_differs_from_the_unit_only_where_it_names_the_shard() -> None:
+    unit, template = (path.read_text().partition("[Unit]")[2].splitlines() for path in (UNIT, TEMPLATE))
+    own = [(ours, line) for ours, line in zip(template, unit, strict=True) if ours != line]
+    assert all("%i" in ours for ours, _ in own)
+    assert [line.partition("=")[0] for _, line in own] == [
+        "Description", "ExecStart", "WorkingDirectory", "StateDirectory", "RuntimeDirectory",
+    ]  # fmt: skip
+
+
 @pytest.mark.tools
+@pytest.mark.parametrize(("source", "name"), [(UNIT, UNIT.name), (TEMPLATE, "redan@1.service")], ids=["unit", "shard"])
 @pytest.mark.parametrize("check", [["verify"], ["security", "--offline=yes", "--threshold=20"]], ids=lambda c: c[0])
-def test_systemd_finds_the_unit_valid_and_hardened(check: list[str], tmp_path: Path) -> None:
-    unit = tmp_path / UNIT.name
-    unit.write_text(UNIT.read_text().replace("/opt/redan/bin", str(Path(sys.executable).parent)))
+def test_systemd_finds_the_unit_valid_and_hardened(source: Path, name: str, check: list[str], tmp_path: Path) -> None:
+    unit = tmp_path / name
+    unit.write_text(source.read_text().replace("/opt/redan/bin", str(Path(sys.executable).parent)))
     command = [program("systemd-analyze"), *check, unit]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert UNIT.name not in ended.stderr
+    assert name not in ended.stderr

@@ -11,6 +11,7 @@ import { byId } from "./dom.js";
 import { setNodeTime } from "./format.js";
 import { showKeys, startKeys } from "./keys.js";
 import { drawNow, drawSilence } from "./now.js";
+import { drawShards } from "./shards.js";
 
 const CLUSTER_POLL_MS = 2000;
 const PAGE_POLL_MS = 5000;
@@ -23,6 +24,7 @@ const PAGES = {
   commands: showCommands,
   activity: showActivity,
   backups: showBackups,
+  shards: () => false, // drawn with each answer about the cluster
 };
 
 let cluster = null;
@@ -43,6 +45,7 @@ async function showCluster() {
   }
   setNodeTime(cluster.time);
   drawNow(cluster);
+  drawShards(cluster);
 }
 
 async function showHistory() {
