@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aredan/shard/v1/shard.proto\x12\x0eredan.shard.v1\"(\n\tSlotRange\x12\r\n\x05\x66irst\x18\x01 \x01(\r\x12\x0c\n\x04last\x18\x02 \x01(\r\"\x13\n\x11ListShardsRequest\"y\n\x12ListShardsResponse\x12%\n\x06shards\x18\x01 \x03(\x0b\x32\x15.redan.shard.v1.Shard\x12\x14\n\x0cgoal_version\x18\x02 \x01(\x04\x12\x0f\n\x07is_done\x18\x03 \x01(\x08\x12\x15\n\rslots_to_move\x18\x04 \x01(\r\"\xbb\x01\n\x05Shard\x12\x0e\n\x06number\x18\x01 \x01(\r\x12\r\n\x05state\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12(\n\x05slots\x18\x04 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\x12\n\ngoal_slots\x18\x05 \x01(\r\x12\x0c\n\x04keys\x18\x06 \x01(\x04\x12\x12\n\nused_bytes\x18\x07 \x01(\x04\x12\x0e\n\x06leader\x18\x08 \x01(\t\x12\x0f\n\x07problem\x18\t \x01(\t\"$\n\x14PrepareShardsRequest\x12\x0c\n\x04undo\x18\x01 \x01(\x08\"\x17\n\x15PrepareShardsResponse\"\xeb\x03\n\x11PlanShardsRequest\x12\x38\n\x03\x61\x64\x64\x18\x01 \x01(\x0b\x32).redan.shard.v1.PlanShardsRequest.NumbersH\x00\x12;\n\x06remove\x18\x02 \x01(\x0b\x32).redan.shard.v1.PlanShardsRequest.NumbersH\x00\x12@\n\trebalance\x18\x03 \x01(\x0b\x32+.redan.shard.v1.PlanShardsRequest.RebalanceH\x00\x12\x36\n\x04move\x18\x04 \x01(\x0b\x32&.redan.shard.v1.PlanShardsRequest.MoveH\x00\x12\x36\n\x04stop\x18\x05 \x01(\x0b\x32&.redan.shard.v1.PlanShardsRequest.StopH\x00\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\x12\x13\n\x0b\x61llow_pause\x18\x07 \x01(\x08\x1a\x1a\n\x07Numbers\x12\x0f\n\x07numbers\x18\x01 \x03(\r\x1a\x1b\n\tRebalance\x12\x0e\n\x06shards\x18\x01 \x01(\r\x1a<\n\x04Move\x12(\n\x05slots\x18\x01 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\n\n\x02to\x18\x02 \x01(\r\x1a\x06\n\x04StopB\x08\n\x06\x63hange\"\x87\x01\n\x12PlanShardsResponse\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12+\n\ttransfers\x18\x02 \x03(\x0b\x32\x18.redan.shard.v1.Transfer\x12.\n\x0blarge_slots\x18\x03 \x03(\x0b\x32\x19.redan.shard.v1.LargeSlot\"q\n\x08Transfer\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12(\n\x05slots\x18\x03 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\x0c\n\x04keys\x18\x04 \x01(\x04\x12\r\n\x05\x62ytes\x18\x05 \x01(\x04\"H\n\tLargeSlot\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x10\n\x08is_moved\x18\x04 \x01(\x08\x32\x96\x02\n\x0cShardService\x12S\n\nListShards\x12!.redan.shard.v1.ListShardsRequest\x1a\".redan.shard.v1.ListShardsResponse\x12\\\n\rPrepareShards\x12$.redan.shard.v1.PrepareShardsRequest\x1a%.redan.shard.v1.PrepareShardsResponse\x12S\n\nPlanShards\x12!.redan.shard.v1.PlanShardsRequest\x1a\".redan.shard.v1.PlanShardsResponseB\xa8\x01\n\x11io.redan.shard.v1B\nShardProtoP\x01Z6github.com/redan-kv/redan/proto/redan/shard/v1;shardv1\xaa\x02\x0eRedan.Shard.V1\xca\x02\x0eRedan\\Shard\\V1\xe2\x02\x17Redan\\Shard\\V1\\Metadata\xea\x02\x10Redan::Shard::V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aredan/shard/v1/shard.proto\x12\x0eredan.shard.v1\"(\n\tSlotRange\x12\r\n\x05\x66irst\x18\x01 \x01(\r\x12\x0c\n\x04last\x18\x02 \x01(\r\"\x13\n\x11ListShardsRequest\"y\n\x12ListShardsResponse\x12%\n\x06shards\x18\x01 \x03(\x0b\x32\x15.redan.shard.v1.Shard\x12\x14\n\x0cgoal_version\x18\x02 \x01(\x04\x12\x0f\n\x07is_done\x18\x03 \x01(\x08\x12\x15\n\rslots_to_move\x18\x04 \x01(\r\"\xbb\x01\n\x05Shard\x12\x0e\n\x06number\x18\x01 \x01(\r\x12\r\n\x05state\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12(\n\x05slots\x18\x04 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\x12\n\ngoal_slots\x18\x05 \x01(\r\x12\x0c\n\x04keys\x18\x06 \x01(\x04\x12\x12\n\nused_bytes\x18\x07 \x01(\x04\x12\x0e\n\x06leader\x18\x08 \x01(\t\x12\x0f\n\x07problem\x18\t \x01(\t\"$\n\x14PrepareShardsRequest\x12\x0c\n\x04undo\x18\x01 \x01(\x08\"\x17\n\x15PrepareShardsResponse\"\xa5\x02\n\x11PlanShardsRequest\x12+\n\x03\x61\x64\x64\x18\x01 \x01(\x0b\x32\x1c.redan.shard.v1.ShardNumbersH\x00\x12.\n\x06remove\x18\x02 \x01(\x0b\x32\x1c.redan.shard.v1.ShardNumbersH\x00\x12.\n\trebalance\x18\x03 \x01(\x0b\x32\x19.redan.shard.v1.RebalanceH\x00\x12)\n\x04move\x18\x04 \x01(\x0b\x32\x19.redan.shard.v1.MoveSlotsH\x00\x12(\n\x04stop\x18\x05 \x01(\x0b\x32\x18.redan.shard.v1.StopPlanH\x00\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\x12\x13\n\x0b\x61llow_pause\x18\x07 \x01(\x08\x42\x08\n\x06\x63hange\"\x1f\n\x0cShardNumbers\x12\x0f\n\x07numbers\x18\x01 \x03(\r\"\x1b\n\tRebalance\x12\x0e\n\x06shards\x18\x01 \x01(\r\"A\n\tMoveSlots\x12(\n\x05slots\x18\x01 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\n\n\x02to\x18\x02 \x01(\r\"\n\n\x08StopPlan\"\x87\x01\n\x12PlanShardsResponse\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12+\n\ttransfers\x18\x02 \x03(\x0b\x32\x18.redan.shard.v1.Transfer\x12.\n\x0blarge_slots\x18\x03 \x03(\x0b\x32\x19.redan.shard.v1.LargeSlot\"q\n\x08Transfer\x12\x0e\n\x06source\x18\x01 \x01(\r\x12\x0e\n\x06target\x18\x02 \x01(\r\x12(\n\x05slots\x18\x03 \x03(\x0b\x32\x19.redan.shard.v1.SlotRange\x12\x0c\n\x04keys\x18\x04 \x01(\x04\x12\r\n\x05\x62ytes\x18\x05 \x01(\x04\"H\n\tLargeSlot\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0c\n\x04keys\x18\x02 \x01(\x04\x12\r\n\x05\x62ytes\x18\x03 \x01(\x04\x12\x10\n\x08is_moved\x18\x04 \x01(\x08\x32\x96\x02\n\x0cShardService\x12S\n\nListShards\x12!.redan.shard.v1.ListShardsRequest\x1a\".redan.shard.v1.ListShardsResponse\x12\\\n\rPrepareShards\x12$.redan.shard.v1.PrepareShardsRequest\x1a%.redan.shard.v1.PrepareShardsResponse\x12S\n\nPlanShards\x12!.redan.shard.v1.PlanShardsRequest\x1a\".redan.shard.v1.PlanShardsResponseB\xa8\x01\n\x11io.redan.shard.v1B\nShardProtoP\x01Z6github.com/redan-kv/redan/proto/redan/shard/v1;shardv1\xaa\x02\x0eRedan.Shard.V1\xca\x02\x0eRedan\\Shard\\V1\xe2\x02\x17Redan\\Shard\\V1\\Metadata\xea\x02\x10Redan::Shard::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,21 +45,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PREPARESHARDSRESPONSE']._serialized_start=460
   _globals['_PREPARESHARDSRESPONSE']._serialized_end=483
   _globals['_PLANSHARDSREQUEST']._serialized_start=486
-  _globals['_PLANSHARDSREQUEST']._serialized_end=977
-  _globals['_PLANSHARDSREQUEST_NUMBERS']._serialized_start=842
-  _globals['_PLANSHARDSREQUEST_NUMBERS']._serialized_end=868
-  _globals['_PLANSHARDSREQUEST_REBALANCE']._serialized_start=870
-  _globals['_PLANSHARDSREQUEST_REBALANCE']._serialized_end=897
-  _globals['_PLANSHARDSREQUEST_MOVE']._serialized_start=899
-  _globals['_PLANSHARDSREQUEST_MOVE']._serialized_end=959
-  _globals['_PLANSHARDSREQUEST_STOP']._serialized_start=961
-  _globals['_PLANSHARDSREQUEST_STOP']._serialized_end=967
-  _globals['_PLANSHARDSRESPONSE']._serialized_start=980
-  _globals['_PLANSHARDSRESPONSE']._serialized_end=1115
-  _globals['_TRANSFER']._serialized_start=1117
-  _globals['_TRANSFER']._serialized_end=1230
-  _globals['_LARGESLOT']._serialized_start=1232
-  _globals['_LARGESLOT']._serialized_end=1304
-  _globals['_SHARDSERVICE']._serialized_start=1307
-  _globals['_SHARDSERVICE']._serialized_end=1585
+  _globals['_PLANSHARDSREQUEST']._serialized_end=779
+  _globals['_SHARDNUMBERS']._serialized_start=781
+  _globals['_SHARDNUMBERS']._serialized_end=812
+  _globals['_REBALANCE']._serialized_start=814
+  _globals['_REBALANCE']._serialized_end=841
+  _globals['_MOVESLOTS']._serialized_start=843
+  _globals['_MOVESLOTS']._serialized_end=908
+  _globals['_STOPPLAN']._serialized_start=910
+  _globals['_STOPPLAN']._serialized_end=920
+  _globals['_PLANSHARDSRESPONSE']._serialized_start=923
+  _globals['_PLANSHARDSRESPONSE']._serialized_end=1058
+  _globals['_TRANSFER']._serialized_start=1060
+  _globals['_TRANSFER']._serialized_end=1173
+  _globals['_LARGESLOT']._serialized_start=1175
+  _globals['_LARGESLOT']._serialized_end=1247
+  _globals['_SHARDSERVICE']._serialized_start=1250
+  _globals['_SHARDSERVICE']._serialized_end=1528
 # @@protoc_insertion_point(module_scope)

@@ -65,26 +65,6 @@ class PrepareShardsResponse(_message.Message):
 
 class PlanShardsRequest(_message.Message):
     __slots__ = ("add", "remove", "rebalance", "move", "stop", "dry_run", "allow_pause")
-    class Numbers(_message.Message):
-        __slots__ = ("numbers",)
-        NUMBERS_FIELD_NUMBER: _ClassVar[int]
-        numbers: _containers.RepeatedScalarFieldContainer[int]
-        def __init__(self, numbers: _Optional[_Iterable[int]] = ...) -> None: ...
-    class Rebalance(_message.Message):
-        __slots__ = ("shards",)
-        SHARDS_FIELD_NUMBER: _ClassVar[int]
-        shards: int
-        def __init__(self, shards: _Optional[int] = ...) -> None: ...
-    class Move(_message.Message):
-        __slots__ = ("slots", "to")
-        SLOTS_FIELD_NUMBER: _ClassVar[int]
-        TO_FIELD_NUMBER: _ClassVar[int]
-        slots: _containers.RepeatedCompositeFieldContainer[SlotRange]
-        to: int
-        def __init__(self, slots: _Optional[_Iterable[_Union[SlotRange, _Mapping]]] = ..., to: _Optional[int] = ...) -> None: ...
-    class Stop(_message.Message):
-        __slots__ = ()
-        def __init__(self) -> None: ...
     ADD_FIELD_NUMBER: _ClassVar[int]
     REMOVE_FIELD_NUMBER: _ClassVar[int]
     REBALANCE_FIELD_NUMBER: _ClassVar[int]
@@ -92,14 +72,38 @@ class PlanShardsRequest(_message.Message):
     STOP_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     ALLOW_PAUSE_FIELD_NUMBER: _ClassVar[int]
-    add: PlanShardsRequest.Numbers
-    remove: PlanShardsRequest.Numbers
-    rebalance: PlanShardsRequest.Rebalance
-    move: PlanShardsRequest.Move
-    stop: PlanShardsRequest.Stop
+    add: ShardNumbers
+    remove: ShardNumbers
+    rebalance: Rebalance
+    move: MoveSlots
+    stop: StopPlan
     dry_run: bool
     allow_pause: bool
-    def __init__(self, add: _Optional[_Union[PlanShardsRequest.Numbers, _Mapping]] = ..., remove: _Optional[_Union[PlanShardsRequest.Numbers, _Mapping]] = ..., rebalance: _Optional[_Union[PlanShardsRequest.Rebalance, _Mapping]] = ..., move: _Optional[_Union[PlanShardsRequest.Move, _Mapping]] = ..., stop: _Optional[_Union[PlanShardsRequest.Stop, _Mapping]] = ..., dry_run: _Optional[bool] = ..., allow_pause: _Optional[bool] = ...) -> None: ...
+    def __init__(self, add: _Optional[_Union[ShardNumbers, _Mapping]] = ..., remove: _Optional[_Union[ShardNumbers, _Mapping]] = ..., rebalance: _Optional[_Union[Rebalance, _Mapping]] = ..., move: _Optional[_Union[MoveSlots, _Mapping]] = ..., stop: _Optional[_Union[StopPlan, _Mapping]] = ..., dry_run: _Optional[bool] = ..., allow_pause: _Optional[bool] = ...) -> None: ...
+
+class ShardNumbers(_message.Message):
+    __slots__ = ("numbers",)
+    NUMBERS_FIELD_NUMBER: _ClassVar[int]
+    numbers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, numbers: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class Rebalance(_message.Message):
+    __slots__ = ("shards",)
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    shards: int
+    def __init__(self, shards: _Optional[int] = ...) -> None: ...
+
+class MoveSlots(_message.Message):
+    __slots__ = ("slots", "to")
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    slots: _containers.RepeatedCompositeFieldContainer[SlotRange]
+    to: int
+    def __init__(self, slots: _Optional[_Iterable[_Union[SlotRange, _Mapping]]] = ..., to: _Optional[int] = ...) -> None: ...
+
+class StopPlan(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class PlanShardsResponse(_message.Message):
     __slots__ = ("goal_version", "transfers", "large_slots")

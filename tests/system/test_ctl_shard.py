@@ -1,0 +1,77 @@
+"""`redan ctl shard` against real shards: what it refuses, what it shows, and where the keys are afterwards."""
+
+import json
+
+import pytest
+
+from kvservice.keyspace.slots import SLOTS, slot_of
+from tests.harness.shard_processes import ShardProcesses, cluster_port_client
+
+KEYS = [f"key:{number}" for number in range(2_000)]
+LARGE = "{a}large"
+
+
+def listed(cluster, at=None):
+    return json.loads(cluster.shard_ctl("list", "-o", "json", at=at))
+
+
+def states(cluster):
+    return [shard["state"] for shard in listed(cluster)["shards"]]
+
+
+def key_counts(cluster):
+    return [cluster_port_client(shard.running()[0]).dbsize() for shard in cluster.shards.values()]
+
+
+def refusal(cluster, *arguments):
+    with pytest.raises(RuntimeError) as raised:
+        cluster.shard_ctl(*arguments)
+    return str(raised.value)
+
+
+def test_a_cluster_grows_and_shrinks_as_the_dry_run_says_and_keeps_a_large_slot_in_place(tmp_path):
+    assert slot_of(LARGE.encode()) >= SLOTS // 2, "an even goal takes the last slots"
+    with ShardProcesses(tmp_path) as cluster:
+        with cluster_port_client(cluster.nodes()[0]) as client:
+            client.mset({**dict.fromkeys(KEYS, "v"), LARGE: b"x" * (5 << 20)})
+        assert "not prepared" in cluster.shard_ctl("list")
+        assert "no slot moves" in cluster.shard_ctl("rebalance", "--shards", "1")
+        assert "shard prepare" in refusal(cluster, "add", "1")
+        cluster.prepare()
+        assert "shard 1 has not registered" in refusal(cluster, "add", "1")
+        cluster.start(1)
+        [other] = cluster[1].running()
+
+        planned = json.loads(cluster.shard_ctl("add", "1", "--dry-run", "-o", "json", at=other))
+        [transfer], [large] = planned["transfers"], planned["large_slots"]
+        assert (large["slot"], large["is_moved"]) == (slot_of(LARGE.encode()), False)
+        assert states(cluster) == ["active", "registered"]
+
+        assert "--allow-pause" in cluster.shard_ctl("add", "1", at=other)
+        assert key_counts(cluster) == [len(KEYS) + 1 - transfer["keys"], transfer["keys"]]
+        assert listed(cluster, other)["shards"][1]["slots"] == transfer["slots"]
+        assert "8,192" in cluster.shard_ctl("list")
+
+        cluster.shard_ctl("move", str(large["slot"]), "--to", "1", "--allow-pause")
+        assert cluster_port_client(other).strlen(LARGE) == 5 << 20
+        assert "--allow-pause" in refusal(cluster, "remove", "1")
+        assert "cannot be removed" in refusal(cluster, "remove", "0")
+        assert "shard 1 is in use" in refusal(cluster, "prepare", "--undo")
+
+        cluster.shard_ctl("remove", "1", "--allow-pause")
+        assert (states(cluster), key_counts(cluster)) == (["active", "retired"], [len(KEYS) + 1, 0])
+        cluster.shard_ctl("prepare", "--undo")
+        assert cluster_port_client(cluster.nodes()[0]).mget(KEYS) == [b"v"] * len(KEYS)
+
+
+def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
+    with ShardProcesses(tmp_path, options=("--fsync", "os")) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        assert "not done in time" in refusal(cluster, "move", "0-9, 20", "--to", "1", "--timeout", "3")
+        cluster[0].until(lambda: "fsync = always" in listed(cluster)["shards"][0]["problem"], "the reason")
+        assert listed(cluster)["slots_to_move"] == 11
+        assert "the plan is done" in cluster.shard_ctl("stop")
+        assert [shard["goal_slots"] for shard in listed(cluster)["shards"]] == [SLOTS, 0]
+        for wrong in ("9-1", "16384", "1-2-3", "a"):
+            assert f"{wrong!r} is not a slot" in refusal(cluster, "move", wrong, "--to", "1")
