@@ -222,8 +222,13 @@ class PeerNode:
         self.peers.peers_changed(Configuration(tuple(sorted(addresses)), addresses=addresses))
 
     async def has_opened(self, *others: PeerNode) -> None:
-        await until(lambda: all(other.name in self.peers.links for other in others))
-        await until(lambda: all(self.peers.links[other.name].is_open for other in others))
+        """Wait for streams to these very processes. A stream to an earlier one counts as open until its end is read."""
+
+        def leads_to(other: PeerNode) -> bool:
+            link = self.peers.links.get(other.name)
+            return link is not None and link._receiver is not None and link._receiver[0] == other.identity.incarnation
+
+        await until(lambda: all(map(leads_to, others)))
 
     async def forwarding(self, leader: str) -> Forwarding:
         return Forwarding(await self.peers.open_forward(leader))
