@@ -10,7 +10,7 @@ A live client gets the responses of its feed, which are encoded once for all cli
 are distributed in rounds, and the pause after a round grows with its number of clients. A thousand clients thus get
 fewer, longer responses, and the node has time for other work. Clients that are catching up read one at a time, each as
 far as it can; with small interleaved reads, none would catch up while keys change quickly. A client whose position is
-older than the history gets COMPACTED.
+older than the history gets COMPACTED, and so does one whose slot has moved since the position at which it began.
 
 Guarantees: each change is delivered once, in log order, provided the client resumes from ``next`` of its last response.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
@@ -20,7 +20,7 @@ Reference: state_machine/tables/history; etcd's Watch, with log indexes in place
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Lock, TimerHandle, current_task, sleep
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from itertools import islice
 from secrets import token_bytes
 from typing import Final
@@ -37,6 +37,7 @@ from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, F
 from kvservice.grpc.session import ApiSession, check_select
 from kvservice.grpc.status import InvalidField
 from kvservice.node.acl.checks import range_denial
+from kvservice.state_machine.slot_check import slot_of_range
 from kvservice.state_machine.tables.history import Position
 from redan.kv.v1 import kv_pb2
 
@@ -110,6 +111,9 @@ class ChangeFeedService:
         """Responses from the history, by feed and start: after a failover, many clients resume at one position."""
         self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
+        self._moved: dict[int | None, int] = {}
+        """For each slot that has left this shard or come to it, the index of that entry; under None, the latest."""
+        self._machine.shards.on_move.append(self._slots_moved)
         backend.replica.this_node.rights.on_change.append(self._rights_changed)
         backend.replica.divergence.on_refusing.append(self._rights_changed)
 
@@ -132,12 +136,14 @@ class ChangeFeedService:
                 try:
                     # Check again, because permissions may have changed during the waits above.
                     self._check_rights(session, scope)
+                    self._check_not_moved(scope, start)
                     self._check(watcher)
                     watcher.is_live = not self._history.since(start, 1)
                     # An empty first response tells the client that the feed is established, and at which position.
                     yield self._packet(Draft(start))
                     while True:
                         packet = await self._next(watcher, pause_seconds)
+                        self._check_not_moved(scope, start)
                         self._check_rights(session, scope)
                         yield packet
                 finally:
@@ -195,6 +201,19 @@ class ChangeFeedService:
             except RedanError:
                 watcher.is_forbidden = True
                 watcher.wake()
+
+    def _slots_moved(self, slots: Sequence[int]) -> None:
+        self._moved |= dict.fromkeys([*slots, None], self._machine.index)
+        moved = {*slots, None}
+        for watcher in self._callers:
+            if _slot_of(watcher.feed.scope) in moved:
+                watcher.is_forbidden = True
+                watcher.wake()
+
+    def _check_not_moved(self, scope: Scope, start: Position) -> None:
+        """Raise Compacted if some changes since a position may be in the log of another shard."""
+        if self._moved and start[0] <= (index := self._moved.get(_slot_of(scope), -1)):
+            raise Compacted(index + 1)
 
     async def _enable_history(self, session: ApiSession) -> None:
         """Make every node record changes from now on, unless they already do."""
@@ -394,6 +413,11 @@ class ChangeFeedService:
         place = kv_pb2.WatchPosition(index=draft.end[0], place=draft.end[1])
         head = kv_pb2.WatchResponse(header=self._backend.header(), next=place).SerializeToString()
         return FeedResponse(b"".join([head, *draft.pieces]), draft.start, draft.end)
+
+
+def _slot_of(scope: Scope) -> int | None:
+    """Return the one slot of a feed's keys. A feed from before there were shards may have none."""
+    return slot_of_range(scope.first, scope.end or b"")
 
 
 def _pause_of(request: kv_pb2.WatchRequest) -> float:

@@ -13,12 +13,18 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal.key_ranges import prefix_end
+from kvservice.commands.internal.shard_moves import GIVE
+from kvservice.commands.internal.shard_plans import GOAL, PREPARE, REGISTER
 from kvservice.grpc import change_feed, feeds
 from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
 from kvservice.grpc.feeds import RESPONSE_BYTES
+from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.protocol.reply import ErrorReply
 from kvservice.settings.config import MB
+from kvservice.state_machine.tables.shards import pack_slots
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, until
+from tests.kvservice.state_machine import shard_entries
 
 Node = tuple[LocalNode, Client]
 
@@ -162,6 +168,33 @@ async def test_a_client_that_does_not_read_is_told_what_it_missed(node: Node) ->
     assert (await failure_of(read_all())).reason == "COMPACTED"
     assert read == [*range(len(read))], "what it gets has no gap"
     assert 0 < len(read) < 200
+
+
+async def test_a_move_ends_the_feeds_of_its_slots_and_of_ranges_across_slots(node: Node) -> None:
+    running, client = node
+
+    async def run(*words: object) -> None:
+        replies: list[Any] = []
+        running.replica.client.ask(0, [shard_entries.encoded(*words)], replies.extend)
+        await until(lambda: bool(replies))
+        assert not isinstance(replies[0], ErrorReply)
+
+    ending = [await watch(client, key=b"a"), await watch(client, prefix=b"{a}"), await watch(client, prefix=b"")]
+    staying = await watch(client, key=b"b")
+    slot, table = slot_of(b"a"), running.machine.shards
+    await run(PREPARE, "id0")
+    await run(REGISTER, 1, "id1")
+    await run(GOAL, table.plan.goal_version, bytes(each == slot for each in range(SLOTS)), 0, 1)
+    await run(GIVE, 1, table.plan.goal_version, 0, pack_slots([slot]))
+    assert [(await failure_of(stream.read())).reason for stream in ending] == ["COMPACTED"] * 3
+    await run("SET", "b", 1)
+    assert told(await staying.take(1)) == [("set", b"b")]
+
+    # The slot comes back, without the changes that it had elsewhere.
+    away = kv_pb2.WatchPosition(index=running.machine.index + 1)
+    await run(*shard_entries.part(table.outbox._replace(target=0, epoch=table.outbox.epoch + 1), 0, source=1))
+    assert (await failure_of(Stream(client, key=b"a", start=away).read())).reason == "COMPACTED"
+    await watch(client, key=b"a")
 
 
 async def test_time_alone_brings_a_client_forward(node: Node) -> None:
