@@ -40,7 +40,8 @@ class Reports:
         self._sent_claims: list[Claim] = []
         self._sent_state: object = None
         self._outbox_epoch, self._outbox_since_s = 0, 0.0
-        self._is_asking = False
+        self._is_asking = self._has_fetched = False
+        replica.status.on_leader_change.append(self._leader_changed)
         links.on_opened.append(self._opened)
         links.on(REPORT, self._reported)
         links.on(CLAIMS, self._claimed)
@@ -93,7 +94,12 @@ class Reports:
     def _leader_answered(self, reply: Reply) -> None:
         self._is_asking = False
         if isinstance(reply, bytes) and not self._replica.node.is_leader:
-            self._map.waiting = reply.decode(errors="replace")
+            self._map.waiting, self._has_fetched = reply.decode(errors="replace"), True
+
+    def _leader_changed(self) -> None:
+        """Forget the last leader's reason. If this node leads now, its own mover reports one only if it has one."""
+        if self._has_fetched:
+            self._map.waiting, self._has_fetched = "", False
 
     def _reported(self, link: Link, payload: bytes) -> None:
         report, is_serving = _decode_report(payload)
