@@ -6,6 +6,7 @@ Leaves to the caller: the order of a session's commands (dispatch/connections).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -28,7 +29,7 @@ from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_o
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.slot_check import refusal_of_slots
@@ -41,6 +42,8 @@ class Admitter:
         self._replica = replica
         self._watches = watches
         self.transactions = Transactions(replica, watches, monitors, self.refusal_of)
+        self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = lambda _spec, _args: None
+        """Returns Moved for a command of the cluster port whose slot is on another shard."""
 
     def admit(self, session: Session, args: Args) -> tuple[CommandSpec, Args]:
         """Return the spec and the arguments to run: the command's own, or ``ANSWERED`` if its reply is known now."""
@@ -86,6 +89,11 @@ class Admitter:
             error = status.refusal if is_removed else replica.divergence.refusal
         if error is None and replica.machine.shards.owned is not None:
             error = refusal_of_slots(spec, args)
+            if error is None and session.routing is Routing.REDIRECTED:
+                error = self.refusal_of_redirected(spec, args)
+            elif session.routing is Routing.RELAYED and replica.connections.is_sharded:
+                # The owner of the slot admits the command again, and makes the other checks by its own state.
+                return error
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import chain
 from time import perf_counter_ns
+from typing import Protocol
 
 from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
@@ -28,12 +29,26 @@ from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, Gr
 from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.flags import may_write
+from kvservice.errors import RedanError
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.protocol.transaction import Transaction
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+
+
+class SessionRouting(Protocol):
+    """What takes the commands of clients in a cluster with shards (shards/routing)."""
+
+    def take(self, session: Session, commands: list[Args]) -> bool:
+        """Take a session's next commands; return False if they are to take the ordinary path."""
+
+    def refusal(self, spec: CommandSpec, args: Args) -> RedanError | None:
+        """Return Moved if a redirected session's command is for another shard."""
+
+    def disconnected(self, session: Session) -> None:
+        """End what a session that has ended was waiting for."""
 
 
 class Connections:
@@ -48,6 +63,9 @@ class Connections:
         self.next_session_id = replica.ids.next_session_id
         self.on_submit: Callable[[], None] | None = None
         """Called before commands are taken. process/housekeeping sets it while it sleeps, to be woken by traffic."""
+        self.is_sharded = False
+        """Whether slots may be on other shards, so that the commands of clients go to the routing first."""
+        self._routing: SessionRouting | None = None
 
         machine, status, timers = replica.machine, replica.status, replica.timers
         self.watches = ClientWatches(machine, status, replica.ids, timers, replica.client, this_node)
@@ -56,6 +74,7 @@ class Connections:
         self.tracking = Tracking(replica.runner, this_node.sessions, timers.soon)
         self._admitter = Admitter(replica, self.watches, self.monitors)
         self.transactions = self._admitter.transactions
+        self.admit = self._admitter.admit
         self.admit_as_leader = self._admitter.admit_as_leader
         self.node_commands = NodeCommands(replica, self.watches, self.pubsub, self.monitors, self.tracking)
 
@@ -78,12 +97,19 @@ class Connections:
         self._short_bytes = min(self._key_bytes_max, CARRIED_BYTES_MAX)
         """A request of at most this size cannot contain a key or a command that is too long."""
 
+    def route_by(self, routing: SessionRouting) -> None:
+        """Set what takes the commands of clients while ``is_sharded``."""
+        self._routing = routing
+        self._admitter.refusal_of_redirected = routing.refusal
+
     def disconnected(self, session: Session) -> None:
         """Drop the transaction, the waits and the subscriptions of a session that has ended."""
         self.transactions.end(session)
         self.replica.blocked.disconnected(session)
         self.replica.lock_calls.disconnected(session)
         self.node_commands.end_feeds(session)
+        if self._routing is not None:
+            self._routing.disconnected(session)
 
     # -- the fast path ------------------------------------------------------------------------------------------------
 
@@ -98,9 +124,7 @@ class Connections:
         """
         if self.on_submit is not None:
             self.on_submit()
-        if session.held:
-            # An earlier command is waiting, and these must not overtake it.
-            session.backlog.append(commands)
+        if (session.held or self.is_sharded) and self._is_diverted(session, commands):
             return
         arrived_ns = perf_counter_ns()
         args = commands[0]
@@ -137,7 +161,7 @@ class Connections:
             assert raw is not None
             if session.pending and not self._router.may_write(session):
                 # The session's pending calls are in a ReadIndex round, or from before a change of leader.
-                self._hold(session, commands)
+                self.hold(session, commands)
             elif (
                 # The disk is behind, or memory is short: the writes may have to be refused or to wait.
                 status.node.bytes_pending > QUEUED_BYTES_MAX
@@ -155,7 +179,7 @@ class Connections:
             # The reads must run after the session's pending calls, or leadership must be confirmed first.
             call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
             if not self._router.read(call, raw or b""):
-                self._hold(session, commands)
+                self.hold(session, commands)
         else:
             # The applied state may be read now: a single voter, a valid leader lease, stale reads, or no keys at all.
             replies = self._runner.read_alike(session, spec, commands, arrived_ns)
@@ -165,6 +189,14 @@ class Connections:
                 # One of the reads needs a log entry first, as for a key that has expired by the clock only.
                 call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
                 self.replica.finish_reads(call, replies)
+
+    def _is_diverted(self, session: Session, commands: list[Args]) -> bool:
+        """Pass commands to the session's backlog or to the routing between shards; return whether one took them."""
+        if session.held:
+            # An earlier command is waiting, and these must not overtake it.
+            session.backlog.append(commands)
+            return True
+        return self._routing is not None and self._routing.take(session, commands)
 
     def _has_too_new_options(self, find_level: Callable[[Args], int], commands: list[Args]) -> bool:
         """Return whether a command may need a higher feature level than the cluster has."""
@@ -230,14 +262,18 @@ class Connections:
 
     # -- the general path ---------------------------------------------------------------------------------------------
 
+    def submit_each(self, session: Session, commands: list[Args]) -> None:
+        """Take commands of a session that is not held, without trying the fast path."""
+        self._submit_mixed(session, commands, perf_counter_ns())
+
     def _submit_mixed(self, session: Session, commands: list[Args], arrived_ns: int) -> None:
         """Admit commands one by one. Consecutive data commands, refused ones included, are dispatched as one call."""
         if not self._router.may_write(session) and not self._may_follow_scripts(session, commands):
             # Any of the commands may be a write, which could overtake the session's pending calls.
-            self._hold(session, commands)
+            self.hold(session, commands)
             return
         if session.tracking is not None and self._waits_for_eviction(session, session.tracking):
-            self._hold(session, commands)
+            self.hold(session, commands)
             return
         dispatch = self.replica.dispatch
         specs: list[CommandSpec] = []
@@ -259,7 +295,7 @@ class Connections:
                 if waits_for_room or self._is_held_back(session, spec, args, growth if may_split else NO_GROWTH):
                     # The command will be admitted again. If it is EXEC, admission has taken these from the session.
                     session.transaction, session.watch = transaction, watch
-                    self._hold(session, commands[position:])
+                    self.hold(session, commands[position:])
                     return
             spec, args = self._admitter.reserve(spec, args, growth)
             may_block = spec.blocking is not None and session.kind == "normal" and spec.blocking.may_wait(args)
@@ -270,7 +306,7 @@ class Connections:
                 dispatch(session, specs, collected, arrived_ns)
                 specs, collected = [], []
                 if session.pending:
-                    self._hold(session, commands[position:])
+                    self.hold(session, commands[position:])
                     return
             if self._monitoring or session.tracking is not None:
                 self._observe(session, spec, args, commands[position], transaction)
@@ -365,7 +401,8 @@ class Connections:
             return True
         return self.replica.speculator.holds(session, spec, args)
 
-    def _hold(self, session: Session, commands: list[Args]) -> None:
+    def hold(self, session: Session, commands: list[Args]) -> None:
+        """Put commands at the front of a session's backlog, where they wait for ``release``."""
         session.held = True
         session.backlog.appendleft(commands)
 

@@ -79,8 +79,12 @@ class NodeCommands:
     def adopt_pop(self, session: Session, text: bytes, snapshots: int) -> Session:
         """Block a client whose pop the front has batched as the REDAN.WAIT in ``text``; return the wait's session."""
         reply, caller = self._replica.blocked.adopt(session, decode_commands(text)[0], snapshots)
-        self._hold(NodeCall(self, self._replica.this_node, session), reply)
+        self.await_reply(session, reply)
         return caller
+
+    def await_reply(self, session: Session, reply: Pending) -> None:
+        """Hold a session until a reply comes, and then deliver it."""
+        self._hold(NodeCall(self, self._replica.this_node, session), reply)
 
     def _hold(self, call: ServerCall, reply: Pending) -> None:
         call.session.held = True

@@ -54,6 +54,8 @@ from replication.node import Node
 class ConnectionsPort(Protocol):
     """What the replica needs of dispatch/connections."""
 
+    is_sharded: bool
+
     on_submit: Callable[[], None] | None
 
     def submit(self, session: Session, commands: list[Args], raw: bytes | None) -> None:

@@ -33,7 +33,7 @@ from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Routing, Session
 from kvservice.security.protected_mode import DENIED, denies
 
 PENDING_MAX: Final = 64
@@ -65,6 +65,7 @@ class Connection(Session, asyncio.Protocol):
 
     may_subscribe = True
     is_connection = True
+    routing = Routing.RELAYED
 
     def __init__(
         self, connections: Connections, limits: Limits, loop: asyncio.AbstractEventLoop, outbox: Outbox
@@ -280,6 +281,8 @@ class Connection(Session, asyncio.Protocol):
         if (
             self.pending
             or self.held
+            # A command that the front has batched could not be sent again if its slot moved.
+            or (self._connections.is_sharded and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_rights
             or self.no_touch
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.

@@ -34,6 +34,7 @@ from kvservice.grpc.session import start_timeout
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.session import Routing
 from persistence.compiled import load
 from redan.kv.v1 import kv_pb2
 
@@ -75,6 +76,8 @@ class ResubmittedCalls(NamedTuple):
 
 class CallBatch(CollectingSession[None]):
     """A batch of fast-path calls to one method, and the session that submits their commands."""
+
+    routing = Routing.RELAYED
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:
         backend = fast_path.backend

@@ -21,7 +21,7 @@ from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.session import Forbids
+from kvservice.protocol.session import Forbids, Routing
 from kvservice.protocol.table import Args, CommandTable
 from redan.kv.v1 import kv_pb2
 
@@ -56,6 +56,8 @@ def check_select(forbids: Forbids | None, table: CommandTable, database: int) ->
 
 class ApiSession(CollectingSession[Future[list[Reply]]]):
     """One unary call, or one stream with all its batches."""
+
+    routing = Routing.RELAYED
 
     def __init__(self, connections: Connections, address: str, loop: AbstractEventLoop) -> None:
         super().__init__(connections.next_session_id(), address, str(connections.config.grpc_addr.first), loop.time())

@@ -8,8 +8,9 @@ Leaves to the caller: calling ``start`` once the log is replayed, and passing in
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
@@ -17,7 +18,9 @@ from kvservice.shards.links import Links
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
 from kvservice.shards.publishing import Publishing
+from kvservice.shards.relay import Relay
 from kvservice.shards.reports import Reports
+from kvservice.shards.routing import ShardRouting
 from kvservice.shards.shared_state import SharedState
 from kvservice.shards.transport import Transport
 from kvservice.state_machine.shard_plan import HOME, Plan
@@ -42,6 +45,9 @@ class Shards:
         self._planning = Planning(replica, links, self.calls)
         self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
         self.mover.on_waiting_changed = self._waiting_changed
+        connections = cast("Connections", replica.connections)
+        self.relay = Relay(connections, links)
+        self.routing = ShardRouting(connections, self.relay)
         Publishing(replica, links)
         replica.this_node.ask_shard = self.calls.ask
         replica.this_node.change_shared = SharedState(replica, self.calls).change

@@ -48,11 +48,11 @@ from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.errors import LeadershipLost, OutcomeUnknownError, RequestError
+from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RequestError
 from kvservice.node.acl.users import Rights
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, Place, is_null
 
@@ -120,6 +120,8 @@ class BlockedClients:
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
         self._due_keys = DueKeys(machine, internal)
+        self.on_moved: Callable[[Session, CommandSpec, Args], Pending] | None = None
+        """Makes a relayed client whose slot has moved wait at the next owner (shards/routing)."""
         self._armed_ms = NEVER_MS
         """When the timer for the earliest timeout fires."""
         self._table = table = machine.context.tables.of(BlockedClientTable)
@@ -353,10 +355,20 @@ class BlockedClients:
         self._due_keys.remove(client.session)
         if not isinstance(reply, ErrorReply):
             self._runner.on_write_answered(None)
+        elif isinstance(reply.cause, Moved) and client.session.routing is Routing.RELAYED:
+            # Not at once, because an entry may be being applied.
+            self._timers.soon(partial(self._wait_elsewhere, client, reply))
+            return
         if self._runner.meter.logs_all:
             # Not at once, so that it follows the command that has served it. The time spent blocked does not count.
             self._timers.soon(partial(self._runner.stats.slowlog.note, client.args_as_sent, 0, client.session))
         client.pending.resolve(reply)
+
+    def _wait_elsewhere(self, client: BlockedClient, refusal: Reply) -> None:
+        if self.on_moved is None or client.session.is_closed or client.pending.is_resolved:
+            client.pending.resolve(refusal)
+        else:
+            self.on_moved(client.session, client.spec, client.args).then(client.pending.resolve)
 
     def _give_back(self, client: BlockedClient, reply: Reply) -> None:
         """Push back what was popped for a client that has gone. A request id makes it safe to retry."""

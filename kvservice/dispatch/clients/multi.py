@@ -316,6 +316,7 @@ class MixedTransaction:
             caller = self._internal.new_session(session.db)
             # The commands that a script calls are checked as it runs, against the ACL rules of the client.
             caller.user, caller.forbids = session.user, session.forbids
+            caller.routing = session.routing
             caller.on_script_reads = session.on_script_reads
             caller.logged_as = session, [b"EXEC", *chain.from_iterable(commands)]
             caller.update_flags()

@@ -10,6 +10,7 @@ Leaves to the caller: calling ``tidy`` about ten times a second.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.internal.transactions import UNWATCH, UNWATCH_ALL, WATCH, WATCH_MORE
@@ -47,6 +48,8 @@ class ClientWatches:
         self._internal = internal
         self._this_node = this_node
         self._table = machine.context.tables.of(WatchTable)
+        self.forget_elsewhere: Callable[[bytes], bool] = lambda _watch: False
+        """Removes a set that another shard has, and returns whether it was one (shards/relay)."""
         self._unneeded: list[bytes] = []
         """Names of the sets that are still to be removed."""
         self._is_in_flight = False
@@ -75,7 +78,7 @@ class ClientWatches:
 
     def forget(self, watch: bytes) -> None:
         """Remove a set that no EXEC will consume. An empty name is ignored."""
-        if watch:
+        if watch and not self.forget_elsewhere(watch):
             self._unneeded.append(watch)
             self._forget()
 

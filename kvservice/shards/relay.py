@@ -1,0 +1,299 @@
+"""The client's side of the relay: sends admitted commands to the shards that own their slots, and collects the replies.
+
+A *round* is some commands of one session. It is split by shard, the parts are sent together, and what was refused
+because its slot has moved or the node cannot serve is sent again, until the refusals have taken ``leader_wait_ms``. A
+part for this shard takes the same path, without a link.
+
+Guarantees: a command is sent again only if it was certainly not applied, and no later command of its slot may have
+been. So each runs at most once, and those of one slot in order. If a link ends, the writes under way on it are UNKNOWN,
+and its watches are broken. The callback of a round is called once, from the event loop.
+Leaves to the caller: admission, and starting a session's next round only after the last (shards/routing).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from kvservice.commands.internal.transactions import WATCH
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.internal_client import OnReplies
+from kvservice.errors import (
+    DeadlinePassed,
+    Loading,
+    Moved,
+    NotAppliedError,
+    OutcomeUnknownError,
+    Overloaded,
+    ShardUnreachable,
+    ShuttingDown,
+)
+from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_codec import decode_replies
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec
+from kvservice.shards import relay_messages as messages
+from kvservice.shards.link import Link
+from kvservice.shards.links import Links
+from kvservice.shards.relay_messages import Action, Control, Messages, Request
+from kvservice.shards.relayed import Relayed, RelayedSession, watch_of
+from kvservice.state_machine.slot_check import slot_of_command
+from kvservice.state_machine.tables.watched_keys import WatchTable
+
+RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable)
+"""The refusals after which another attempt may succeed. NoLeader is not one: the owner has waited already."""
+FIRST_PAUSE_SECONDS: Final = 0.002
+PAUSE_SECONDS_MAX: Final = 0.05
+"""The pause before another attempt doubles up to this. A change of the map ends it early."""
+
+
+class Routed(NamedTuple):
+    """An admitted command."""
+
+    spec: CommandSpec
+    args: Args
+    slot: int
+    """NO_SLOT if it runs on this shard, or on the one that the round names."""
+
+
+class _Sent(NamedTuple):
+    """A request on a link."""
+
+    commands: Sequence[Routed]
+    answered: OnReplies
+
+
+class Round:
+    """Commands of one session, from their first attempt to their replies."""
+
+    def __init__(
+        self, relay: Relay, session: Session, commands: Sequence[Routed], answered: OnReplies, shard: int | None = None
+    ) -> None:
+        self._relay = relay
+        self.session = session
+        self._commands = commands
+        self._answered = answered
+        self._shard = shard
+        self._replies: list[Reply] = [None] * len(commands)
+        self._unsent = [*range(len(commands))]
+        """The positions of the commands for the next attempt."""
+        self._parts_away = 0
+        self._pause_s, self._paused_at_s = FIRST_PAUSE_SECONDS, 0.0
+        self._patience_s = relay.replica.config.leader_wait_ms / 1000
+        self.blocks = False
+        """Whether the round is one command that may block."""
+        self.is_last_attempt = False
+        self.control: Callable[[Action], None] = lambda _action: None
+        """Acts on the request of a round that blocks."""
+
+    def send(self) -> None:
+        """Make an attempt."""
+        shard_map = self._relay.map
+        parts: dict[int, list[int]] = {}
+        for at in self._unsent:
+            slot = self._commands[at].slot
+            if slot == NO_SLOT or shard_map.plan is None:
+                parts.setdefault(shard_map.number if self._shard is None else self._shard, []).append(at)
+            else:
+                parts.setdefault(shard_map.owner_of(slot), []).append(at)
+        self._unsent, self._parts_away = [], len(parts)
+        for shard, positions in parts.items():
+            commands = [self._commands[at] for at in positions]
+            self._relay.send(self, shard, commands, partial(self._part_answered, positions))
+
+    def _part_answered(self, positions: list[int], replies: list[Reply]) -> None:
+        passed: set[int] = set()
+        for at, reply in zip(reversed(positions), reversed(replies), strict=True):
+            self._replies[at], slot = reply, self._commands[at].slot
+            if self._may_resend(reply, is_overtaken=slot in passed):
+                self._unsent.append(at)
+            elif not (type(reply) is ErrorReply and isinstance(reply.cause, NotAppliedError)):
+                passed.add(slot)
+        self._parts_away -= 1
+        if self._parts_away:
+            return
+        # This may be called while an entry is applied, so nothing else happens before the next turn.
+        timers = self._relay.replica.timers
+        if not self._unsent or self._patience_s <= 0 or self.is_last_attempt:
+            timers.soon(self._finish)
+            return
+        self._unsent.sort()
+        self._paused_at_s = timers.now()
+        self._relay.paused[self] = token = object()
+        timers.after(self._pause_s, partial(self.resume, token))
+        self._pause_s = min(2 * self._pause_s, PAUSE_SECONDS_MAX)
+
+    def _may_resend(self, reply: Reply, *, is_overtaken: bool) -> bool:
+        return type(reply) is ErrorReply and isinstance(reply.cause, RESENT) and not is_overtaken
+
+    def resume(self, token: object) -> None:
+        """End the pause that has a token, unless it has ended."""
+        if self._relay.paused.get(self) is not token:
+            return
+        del self._relay.paused[self]
+        # Only the pauses count, because an attempt that blocks may take any time.
+        now_s = self._relay.replica.timers.now()
+        self._patience_s -= now_s - self._paused_at_s
+        if now_s >= self.session.due_s:
+            for at in self._unsent:
+                self._replies[at] = ErrorReply(DeadlinePassed())
+            self._finish()
+        elif self.session.is_closed or self.is_last_attempt:
+            self._finish()
+        else:
+            self.send()
+
+    def _finish(self) -> None:
+        for at, reply in enumerate(self._replies):
+            if type(reply) is ErrorReply and isinstance(reply.cause, Moved):
+                self._replies[at] = ErrorReply(Overloaded(f"slot {reply.cause.slot} is moving to another shard"))
+        self._relay.release_watches(self.session, self._commands)
+        self._answered(self._replies)
+
+
+class Relay:
+    """The rounds of one node."""
+
+    def __init__(self, connections: Connections, links: Links) -> None:
+        self.replica = connections.replica
+        self.map = connections.this_node.shard_map
+        self._links = links
+        self._watches = connections.watches
+        received = Messages(links)
+        self._relayed = Relayed(connections, received)
+        self._last_number = 0
+        self._sent: dict[Link, dict[int, _Sent]] = {}
+        self._watch_slots: dict[bytes, int] = {}
+        self._watch_links: dict[bytes, Link] = {}
+        """By name, the slot of each watch that has been routed, and the link if another shard has it."""
+        self.paused: dict[Round, object] = {}
+        """The rounds that wait for their next attempt, each with the token of that pause."""
+        received.on(messages.REPLY, self._reply_received)
+        self.map.on_change.append(self._map_changed)
+        self._watches.forget_elsewhere = self._forget_elsewhere
+
+    def routed(self, spec: CommandSpec, args: Args) -> Routed:
+        """Return an admitted command with its slot. An EXEC without keys has that of its watch."""
+        slot = slot_of_command(spec, args)
+        if args[0] == WATCH:
+            self._watch_slots[args[1]] = slot
+        elif slot == NO_SLOT:
+            slot = self._watch_slots.get(watch_of(args), NO_SLOT)
+        return Routed(spec, args, slot)
+
+    def route(self, session: Session, commands: list[Args], answered: OnReplies) -> None:
+        """Run admitted commands for a session, each on the owner of its slot."""
+        routed = [self.routed(self.replica.table.spec_for(args), args) for args in commands]
+        Round(self, session, routed, answered).send()
+
+    def ask(self, shard: int, session: Session, commands: list[Args], answered: OnReplies) -> None:
+        """Run admitted commands for a session on one shard, where a command without keys means only that shard."""
+        routed = [Routed(self.replica.table.spec_for(args), args, NO_SLOT) for args in commands]
+        Round(self, session, routed, answered, shard).send()
+
+    def _map_changed(self) -> None:
+        for paused, token in self.paused.items():
+            self.replica.timers.soon(partial(paused.resume, token))
+
+    # -- requests -----------------------------------------------------------------------------------------------------
+
+    def send(self, sender: Round, shard: int, commands: Sequence[Routed], answered: OnReplies) -> None:
+        """Send a part of a round to a shard."""
+        request = self._request_of(sender, commands)
+        link = self._links.to(shard)
+        for args in request.commands:
+            if args[0] == WATCH:
+                # An earlier attempt may have gone elsewhere.
+                self._forget_link(args[1], unless=link)
+                if link is not None:
+                    self._watch_links[args[1]] = link
+        if shard == self.map.number:
+            self._relayed.run(request, answered, partial(_note_session, sender))
+            return
+        if link is None:
+            problem = self.map.problems.get(shard, "there is no link to it")
+            answered([ErrorReply(ShardUnreachable(f"shard {shard} cannot be reached: {problem}"))] * len(commands))
+            return
+        if link.queued_bytes > messages.QUEUED_BYTES_MAX:
+            answered([ErrorReply(Overloaded())] * len(commands))
+            return
+        if link not in self._sent:
+            self._sent[link] = {}
+            link.on_closed.append(partial(self._link_closed, link))
+        self._sent[link][request.number] = _Sent(commands, answered)
+        if sender.blocks:
+            sender.control = partial(self._control, link, request.number)
+        messages.send(link, messages.REQUEST, messages.encode(request))
+
+    def _request_of(self, sender: Round, commands: Sequence[Routed]) -> Request:
+        session = sender.session
+        self._last_number += 1
+        return Request(
+            self._last_number,
+            [[*each.args] for each in commands],
+            [each.slot for each in commands],
+            session.db,
+            # The rules of a blocked client's user may change while it waits.
+            session.user if session.forbids is not None or sender.blocks else b"",
+            session.address,
+            session.protocol,
+            session.is_stale,
+            session.no_touch,
+            session.skips_slow_log,
+            session.due_s - self.replica.timers.now(),
+        )
+
+    def _reply_received(self, link: Link, payload: bytes) -> None:
+        number, encoded = messages.decode_reply(payload)
+        replies, sent = decode_replies(encoded), self._sent.get(link, {})
+        if number in sent:
+            if len(replies) != len(sent[number].commands):
+                raise ValueError(f"{len(replies)} replies do not answer request {number}")
+            sent.pop(number).answered(replies)
+
+    def _control(self, link: Link, number: int, action: Action) -> None:
+        if action is Action.LEAVE:
+            self._sent.get(link, {}).pop(number, None)
+        link.send(messages.CONTROL, messages.encode(Control(action, number)))
+
+    def _link_closed(self, link: Link) -> None:
+        text = f"the link to shard {link.shard} has ended"
+        unknown = ErrorReply(OutcomeUnknownError(f"outcome: {text}, and the write may have been applied"))
+        not_read = ErrorReply(ShardUnreachable(text))
+        for commands, answered in self._sent.pop(link).values():
+            answered([not_read if _is_repeatable(each) else unknown for each in commands])
+
+    # -- watches ------------------------------------------------------------------------------------------------------
+
+    def release_watches(self, session: Session, commands: Sequence[Routed]) -> None:
+        """After a round, end those of its watches that the session no longer has, wherever they are."""
+        table = self.replica.machine.tables.of(WatchTable)
+        for each in commands:
+            if (name := watch_of(each.args)) and name != session.watch:
+                self._forget_elsewhere(name)
+                if name in table:
+                    self._watches.forget(name)
+
+    def _forget_elsewhere(self, name: bytes) -> bool:
+        """End a watch on another shard; return whether this shard need not look for it."""
+        self._watch_slots.pop(name, None)
+        return self._forget_link(name)
+
+    def _forget_link(self, name: bytes, unless: Link | None = None) -> bool:
+        link = self._watch_links.pop(name, None)
+        if link is not None and link is not unless:
+            link.send(messages.CONTROL, messages.encode(Control(Action.UNWATCH, watch=name)))
+        return link is not None
+
+
+def _is_repeatable(command: Routed) -> bool:
+    """Return whether a command changes nothing that outlasts its link."""
+    spec = command.spec
+    return command.args[0] == WATCH or (spec.is_data and not spec.is_write and not spec.is_script)
+
+
+def _note_session(sender: Round, session: RelayedSession) -> None:
+    if sender.blocks:
+        sender.control = lambda action: session.unblock() if action is Action.UNBLOCK else session.leave()

@@ -1,0 +1,212 @@
+"""The owner's side of the relay: runs the requests that other shards' nodes, or this node itself, have routed here.
+
+Each request gets a session of its own, which is forwarded, blocked and failed over like that of any local client. Only
+a WATCH outlives its request. The replicated state needs a name of this node for it, so the names of a link's watches
+are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one that no
+watch has, and EXEC then returns null.
+
+Guarantees: a request is answered once, unless its client has left. A command is refused with Moved, together with all
+others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here.
+Leaves to the caller: admitting the commands, and sending them again (shards/relay).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.internal_client import OnReplies
+from kvservice.errors import Busy, Moved, OutcomeUnknownError, Overloaded, RedanError, RequestError, Unblocked
+from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.table import Args
+from kvservice.shards import relay_messages as messages
+from kvservice.shards.link import Link
+from kvservice.shards.relay_messages import Action, Messages, Request
+from kvservice.state_machine.tables.shards import ShardTable
+
+
+def watch_of(args: Args) -> bytes:
+    """Return the name of the watch that an admitted WATCH or EXEC refers to; empty for any other command."""
+    return args[1] if args[0] in (WATCH, WATCH_MORE) or args[0].startswith(EXEC.writing) else b""
+
+
+class RelayedSession(CollectingSession[OnReplies]):
+    """The session of one request."""
+
+    def __init__(self, connections: Connections, request: Request) -> None:
+        replica = connections.replica
+        super().__init__(connections.next_session_id(), request.address, "", 0.0)
+        self._connections = connections
+        self.is_trusted = True
+        self.db, self.protocol, self.is_stale = request.db, request.protocol, request.is_stale
+        self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
+        self.due_s = replica.timers.now() + request.seconds
+        replica.this_node.rights.represent(self, request.user)
+        self.update_flags()
+
+    def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
+        """Pass on the replies."""
+        self._release_memory()
+        submission(replies)
+
+    def unblock(self) -> None:
+        """End the wait of a request that blocks. It is answered with Unblocked, unless it has been served."""
+        blocked = self._connections.replica.blocked
+        if blocked.waits(self):
+            blocked.unblock(self, by_error=True)
+        elif self.awaited is not None and self.awaited.give_up is not None:
+            self.awaited.give_up()
+        elif self.backlog and not self.pending:
+            self._end(ErrorReply(Unblocked()))
+
+    def leave(self) -> None:
+        """End the session without an answer. Commands that have not begun are dropped."""
+        self.waiting.clear()
+        self._end(None)
+
+    def close(self, after_replies: bool = True) -> None:
+        """End the session from outside, as for the client memory limit."""
+        self._end(ErrorReply(OutcomeUnknownError("outcome: the owner of the slot has ended the command's session")))
+
+    def _end(self, reply: Reply) -> None:
+        if self.is_closed:
+            return
+        self.is_closed, self.due_s = True, 0.0
+        self.backlog.clear()
+        self._release_memory()
+        self._connections.disconnected(self)
+        for count, answered in self.waiting:
+            answered([*self.collected, *[reply] * (count - len(self.collected))])
+
+    def count_coming(self, size_bytes: int) -> None:
+        """Account for part of a long reply. The client memory limit may close the session."""
+        if not self.is_closed:
+            self.coming_bytes += size_bytes
+            self._connections.this_node.buffers.hold(self, self.coming_bytes)
+
+    def evict(self) -> None:
+        """Close the session because the node's client memory limit is exceeded."""
+        self.close()
+
+    def _release_memory(self) -> None:
+        if self.coming_bytes:
+            self.coming_bytes = 0
+            self._connections.this_node.buffers.hold(self, 0)
+
+
+class _Caller:
+    """What the node at the other end of a link has open here."""
+
+    def __init__(self) -> None:
+        self.sessions: dict[int, RelayedSession] = {}
+        self.watches: dict[bytes, bytes] = {}
+        """This node's name for each of the caller's."""
+
+
+class Relayed:
+    """Runs requests on this node."""
+
+    def __init__(self, connections: Connections, received: Messages) -> None:
+        self._connections = connections
+        self._replica = connections.replica
+        self._table = connections.replica.machine.tables.of(ShardTable)
+        self._callers: dict[Link, _Caller] = {}
+        received.on(messages.REQUEST, self._request_received)
+        received.on(messages.CONTROL, self._control_received)
+
+    def run(self, request: Request, answered: OnReplies, begun: Callable[[RelayedSession], None]) -> None:
+        """Run a request. ``begun`` gets its session before it can be answered, unless it is refused as a whole."""
+        replies: list[Reply] = [*map(self._refusal, request.slots)]
+        positions = [at for at, reply in enumerate(replies) if reply is None]
+        if not positions:
+            answered(replies)
+            return
+
+        def merge(found: list[Reply]) -> None:
+            for at, reply in zip(positions, found, strict=True):
+                replies[at] = reply
+            answered(replies)
+
+        session = RelayedSession(self._connections, request)
+        session.waiting.append((len(positions), merge))
+        begun(session)
+        self._connections.submit(session, [request.commands[at] for at in positions], None)
+
+    def _refusal(self, slot: int) -> ErrorReply | None:
+        # Admission would wrap the node's refusal of a transaction in EXECABORT, which the caller could not retry.
+        refusal, owned = self._replica.status.refusal, self._table.owned
+        if slot == NO_SLOT:
+            return None
+        if refusal is not None and not isinstance(refusal, Busy):
+            return ErrorReply(refusal)
+        # If the slot arrived between two commands, the second would run before the first is sent again.
+        return None if owned is None or owned[slot] else ErrorReply(Moved(str(slot)))
+
+    # -- requests of other nodes --------------------------------------------------------------------------------------
+
+    def _request_received(self, link: Link, payload: bytes) -> None:
+        request = messages.decode_request(payload)
+        if not request.commands or not all(request.commands) or len(request.slots) != len(request.commands):
+            raise ValueError("a request has no commands, or not one slot for each")
+        caller = self._callers.get(link)
+        if caller is None:
+            caller = self._callers[link] = _Caller()
+            link.on_closed.append(partial(self._link_closed, link))
+        error = self._refusal_of_request(link, request)
+        if error is not None:
+            self._answer(link, request.number, {}, [ErrorReply(error)] * len(request.commands))
+            return
+        taken: dict[int, bytes] = {}
+        for at, args in enumerate(request.commands):
+            if watch_of(args):
+                is_exec = args[0] not in (WATCH, WATCH_MORE)
+                name, args[1] = args[1], self._watch_name(caller, args)
+                if is_exec and caller.watches.pop(name, b""):
+                    taken[at] = args[1]
+        answered = partial(self._answer, link, request.number, taken)
+        self.run(request, answered, partial(caller.sessions.__setitem__, request.number))
+
+    def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
+        if not 0 <= request.db < len(self._replica.machine.databases):
+            return RequestError(f"shard {self._table.number} has no database {request.db}")
+        return Overloaded() if link.queued_bytes > messages.QUEUED_BYTES_MAX else None
+
+    def _watch_name(self, caller: _Caller, args: Args) -> bytes:
+        """Return this node's name for the watch of a WATCH or EXEC. Only a client's first WATCH begins one."""
+        name = caller.watches.get(args[1]) or self._replica.ids.new_name()
+        if args[0] == WATCH:
+            caller.watches[args[1]] = name
+        return name
+
+    def _answer(self, link: Link, number: int, taken: dict[int, bytes], replies: list[Reply]) -> None:
+        """Send replies. ``taken`` has the watches of the request's EXECs, by position."""
+        if link in self._callers:
+            self._callers[link].sessions.pop(number, None)
+        for at, name in taken.items():
+            if isinstance(replies[at], ErrorReply):
+                # Not at once, because an entry may be being applied.
+                self._replica.timers.soon(partial(self._connections.watches.forget, name))
+        messages.send(link, messages.REPLY, messages.encode((number, encode_replies(replies))))
+
+    def _control_received(self, link: Link, payload: bytes) -> None:
+        control, caller = messages.decode_control(payload), self._callers.get(link)
+        if caller is None:
+            return
+        if control.action is Action.UNWATCH:
+            self._connections.watches.forget(caller.watches.pop(control.watch, b""))
+        elif control.number in caller.sessions and control.action is Action.UNBLOCK:
+            caller.sessions[control.number].unblock()
+        elif control.number in caller.sessions:
+            caller.sessions.pop(control.number).leave()
+
+    def _link_closed(self, link: Link) -> None:
+        caller = self._callers.pop(link)
+        for session in caller.sessions.values():
+            session.leave()
+        for name in caller.watches.values():
+            self._connections.watches.forget(name)

@@ -1,0 +1,319 @@
+"""Any node serves any key: order, transactions, blocked clients and errors, also while slots move and links end."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from kvservice.commands.internal import request_ids
+from kvservice.commands.internal.feature_level import raising
+from kvservice.commands.internal.shard_plans import GOAL
+from kvservice.errors import Moved, ShuttingDown
+from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
+from kvservice.protocol.session import Routing
+from kvservice.shards import relay_messages
+from kvservice.shards.relay import Round
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.watched_keys import WatchTable
+from tests.kvservice.shards.fake_shards import Network, Node
+
+
+class Cluster(Network):
+    """Three shards. The key ``a`` is on shard 0, ``b`` on shard 1 and ``c`` on shard 2."""
+
+    def __init__(self, *, is_sharded: bool = True) -> None:
+        super().__init__()
+        self.prepare()
+        self.by_number = [self.home, self.add(1, "one", "b:1"), self.add(2, "two", "c:1")]
+        for node in self.by_number:
+            node.replica.runner.wall_clock_ms = lambda node=node: node.node.now_ms
+            node.node.log_time = SimpleNamespace(seen=lambda _stamp_ms: None)
+            node.ask(*raising(3))
+        self.run(0.5)
+        self.goal = bytearray(SLOTS)
+        if is_sharded:
+            self.move(b=1, c=2)
+
+    def plan(self, **owners: int) -> None:
+        for key, number in owners.items():
+            self.goal[slot_of(key.encode())] = number
+        self.set_goal(bytes(self.goal), 0, 1, 2)
+
+    def move(self, **owners: int) -> None:
+        self.plan(**owners)
+        for _ in range(50):
+            self.run(0.1)
+            if self.home.table.plan.is_done:
+                return
+        raise AssertionError([node.shards.mover.waiting_for for node in self.by_number])
+
+    def step(self, seconds: float) -> None:
+        """Let each node take one turn, and deliver the messages that are under way."""
+        for node in self.by_number:
+            node.now_s += seconds
+            due = [timer for timer in node.timers if timer[0] <= node.now_s]
+            node.timers[:] = [timer for timer in node.timers if timer[0] > node.now_s]
+            for _due_s, act in due:
+                act()
+            node.turn()
+            node.commit()
+            node.end_round()
+        for _ in range(len(self.in_flight)):
+            self.in_flight.popleft()()
+
+    def client(self, number: int = 0, routing: Routing = Routing.RELAYED) -> Client:
+        return Client(self.by_number[number], routing)
+
+    def count(self, table: type) -> list[int]:
+        return [len(node.machine.tables.of(table)) for node in self.by_number]
+
+    def cut(self, number: int) -> None:
+        """End the link from shard 0 to another shard."""
+        self.home.shards.links.to(number).close("cut")
+
+
+class Client:
+    def __init__(self, node: Node, routing: Routing) -> None:
+        self.node, self.session = node, node.peer()
+        self.session.routing = routing
+
+    def send(self, *lines: str) -> None:
+        self.node.send(self.session, *lines)
+
+    def __call__(self, *lines: str, seconds: float = 0.0) -> list:
+        """Send commands, and return the replies that have come after some time; of an error, its first word."""
+        if lines:
+            self.send(*lines)
+        self.node.network.run(seconds)
+        return [each.cause.resp_prefix if isinstance(each, ErrorReply) else each for each in self.session.taken()]
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def test_a_pipeline_is_split_by_shard_and_answered_in_order(cluster: Cluster) -> None:
+    lines = ["SET a 1", "SET b 2", "NOSUCH", "INCR b", "ECHO x", "SET c 5", "MGET a b", "SELECT 3", "INCR c", "GET b"]
+    assert cluster.client(1)(*lines) == [OK, OK, "ERR", 3, b"x", OK, "CROSSSLOT", OK, 1, None]
+    assert [[key for key, _ in node.machine.databases[0].items()] for node in cluster.by_number] == [
+        [b"a"],
+        [b"b"],
+        [b"c"],
+    ]
+
+
+def test_later_commands_wait_for_the_round(cluster: Cluster) -> None:
+    client = cluster.client()
+    for line in ("SET b 1", "GET a", "INCR b", "ECHO x"):
+        client.send(line)
+    assert client() == [OK, None, 2, b"x"]
+
+
+def test_with_one_shard_nothing_is_relayed() -> None:
+    cluster = Cluster(is_sharded=False)
+    assert not cluster.home.replica.connections.is_sharded
+    cluster.move(b=1)
+    assert cluster.home.replica.connections.is_sharded
+    cluster.goal = bytearray(SLOTS)
+    cluster.set_goal(bytes(SLOTS), 0)
+    cluster.run(2)
+    assert not cluster.home.replica.connections.is_sharded
+
+
+@pytest.mark.parametrize("number", range(3))
+def test_a_counter_loses_and_repeats_nothing_while_its_slot_moves(cluster: Cluster, number: int) -> None:
+    client, replies, sent = cluster.client(number), [], 0
+    for owner in (2, 0, 1):
+        cluster.goal[slot_of(b"b")] = owner
+        version = b"%d" % cluster.home.table.plan.goal_version
+        goal = [GOAL, version, bytes(cluster.goal), b"0", b"1", b"2"]
+        cluster.home.replica.client.ask(0, [goal], lambda _replies: None)
+        # Commands are sent between all steps of the move.
+        for step in range(120):
+            client.send("INCR b", "INCR b")
+            sent += 2
+            cluster.step(0.001 * (step % 2))
+        replies += client(seconds=1)
+        assert cluster.by_number[owner].table.owned[slot_of(b"b")]
+    assert replies == [*range(1, sent + 1)]
+
+
+def test_a_command_is_not_sent_again_behind_a_later_one_of_its_slot(cluster: Cluster) -> None:
+    relay, moved, answers = cluster.home.shards.relay, ErrorReply(Moved(str(slot_of(b"b")))), []
+    table = cluster.home.machine.table
+    relay.send = lambda _round, _shard, _commands, answered: answered([moved, OK])
+    commands = [relay.routed(table.spec_for(args), args) for args in ([b"SET", b"b", b"1"], [b"SET", b"b", b"2"])]
+    Round(relay, cluster.home.peer(), commands, answers.extend).send()
+    cluster.settle()
+    assert [answers[0].cause.resp_prefix, answers[1]] == ["TRYAGAIN", OK]
+
+
+def test_when_a_link_ends_writes_are_unknown_and_reads_are_repeated(cluster: Cluster) -> None:
+    client = cluster.client()
+    client.send("INCR b", "GET b", "INCR c")
+    cluster.cut(1)
+    assert client(seconds=1) == ["UNKNOWN", b"1", 1]
+
+
+def test_a_shard_that_cannot_be_reached_fails_only_its_own_keys(cluster: Cluster) -> None:
+    client = cluster.client()
+    del cluster.nodes["b:1"]
+    cluster.cut(1)
+    assert cluster.client()("SET c 1") == [OK]
+    assert client("SET b 1", "SET c 2", seconds=1) == []
+    assert client(seconds=2) == ["CLUSTERDOWN", OK]
+
+
+def test_a_transaction_waits_for_an_owner_that_does_not_serve(cluster: Cluster) -> None:
+    client, status = cluster.client(), cluster.by_number[1].replica.status
+    status.refusal = ShuttingDown()
+    assert client("MULTI", "INCR b", "EXEC", seconds=0.3) == []
+    status.refusal = None
+    assert client(seconds=0.3) == [OK, QUEUED, [1]]
+
+
+@pytest.mark.parametrize("key", "ab")
+@pytest.mark.parametrize("inside", [["INCR {key}"], [], ["SELECT 0", "INCR {key}"]], ids=["write", "empty", "mixed"])
+def test_exec_runs_only_if_the_watched_key_is_unchanged(cluster: Cluster, key: str, inside: list[str]) -> None:
+    client, lines = cluster.client(), ["MULTI", *(line.format(key=key) for line in inside), "EXEC"]
+    assert isinstance(client(f"WATCH {key}", f"WATCH {{{key}}}2", *lines)[-1], list)
+    client(f"WATCH {key}")
+    cluster.client(2)(f"SET {key} 7")
+    assert client(*lines)[-1] is NULL_ARRAY
+    assert cluster.count(WatchTable) == [0, 0, 0]
+
+
+@pytest.mark.parametrize("event", ["cut", "move", "move and back", "cut and watch more"])
+def test_a_watch_that_may_have_missed_a_change_is_broken(cluster: Cluster, event: str) -> None:
+    client = cluster.client()
+    client("WATCH b")
+    if event.startswith("cut"):
+        cluster.cut(1)
+    else:
+        cluster.move(b=0)
+    if event == "move and back":
+        cluster.move(b=1)
+    more = ["WATCH {b}2"] if "more" in event else []
+    assert client(*more, "MULTI", "INCR b", "EXEC", "GET b", seconds=1)[-2:] == [NULL_ARRAY, None]
+    assert cluster.count(WatchTable) == [0, 0, 0]
+
+
+@pytest.mark.parametrize("key", "ab")
+@pytest.mark.parametrize("is_pipelined", [False, True])
+def test_an_unused_watch_is_removed(cluster: Cluster, key: str, is_pipelined: bool) -> None:
+    client = cluster.client()
+    if is_pipelined:
+        client(f"WATCH {key}", "UNWATCH")
+    else:
+        client(f"WATCH {key}")
+        assert sum(cluster.count(WatchTable)) == 1
+        cluster.home.replica.connections.disconnected(client.session)
+        cluster.settle()
+    relay = cluster.home.shards.relay
+    assert (cluster.count(WatchTable), relay._watch_links, relay._watch_slots) == ([0, 0, 0], {}, {})
+
+
+def test_a_blocked_client_waits_anew_wherever_its_slot_goes() -> None:
+    cluster = Cluster(is_sharded=False)
+    client = cluster.client()
+    assert client("BLPOP b 0", "ECHO later") == []
+    for owner in (1, 2, 0, 1):
+        cluster.move(b=owner)
+        assert client(seconds=0.2) == []
+        assert cluster.count(BlockedClientTable) == [number == owner for number in range(3)]
+    assert cluster.client(2)("RPUSH b x") == [1]
+    assert client() == [[b"b", b"x"], b"later"]
+
+
+def test_xread_misses_no_entry_that_is_added_before_it_waits_anew(cluster: Cluster) -> None:
+    reader = cluster.client()
+    cluster.client(1)("XADD b 1 f old")
+    reader("XREAD BLOCK 0 STREAMS b $")
+    cluster.silent.add("b:1")
+    cluster.cut(1)
+    cluster.client(1)("XADD b 2 f new")
+    cluster.silent.clear()
+    cluster.home.shards.links.stop()
+    cluster.home.shards.start()
+    assert reader(seconds=1) == [[b"b", [[b"2-0", [b"f", b"new"]]]]]
+
+
+@pytest.mark.parametrize("key", "ab")
+@pytest.mark.parametrize(("how", "reply"), [("TIMEOUT", NULL_ARRAY), ("ERROR", "UNBLOCKED")])
+def test_client_unblock_ends_a_relayed_wait(cluster: Cluster, key: str, how: str, reply: object) -> None:
+    client = cluster.client()
+    client(f"BLPOP {key} 0")
+    assert cluster.client()(f"CLIENT UNBLOCK {client.session.id} {how}") == [1]
+    assert (client(), cluster.count(BlockedClientTable)) == ([reply], [0, 0, 0])
+
+
+def test_an_element_that_was_popped_before_client_unblock_is_delivered(cluster: Cluster) -> None:
+    client, owner = cluster.client(), cluster.by_number[1]
+    client("BLPOP b 0")
+    owner.run(owner.peer(), "RPUSH b x")
+    assert cluster.client()(f"CLIENT UNBLOCK {client.session.id} ERROR") == [1]
+    assert client() == [[b"b", b"x"]]
+
+
+@pytest.mark.parametrize("event", ["disconnect", "cut"])
+def test_no_element_goes_to_a_client_that_has_gone(cluster: Cluster, event: str) -> None:
+    client = cluster.client()
+    client("BLPOP b 0")
+    if event == "cut":
+        cluster.cut(1)
+        assert client() == ["UNKNOWN"]
+    else:
+        client.session.is_closed = True
+        cluster.home.replica.connections.disconnected(client.session)
+        cluster.settle()
+    assert cluster.client(2)("RPUSH b x", "LLEN b") == [1, 1]
+
+
+def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Cluster) -> None:
+    table = cluster.home.machine.table
+    command = request_ids.wrapped(b"id", table.by_name[b"INCR"], [b"INCR", b"b"])
+    for number in range(3):
+        client = cluster.client(number)
+        client.session.is_trusted = True
+        client.node.replica.connections.submit(client.session, [command], None)
+        assert client() == [1]
+        cluster.move(b=number)
+
+
+def test_long_messages_go_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(relay_messages, "PIECE_BYTES", 7)
+    assert cluster.client()(f"SET b {'x' * 100}", "GET b") == [OK, b"x" * 100]
+
+
+def test_a_link_with_too_much_queued_takes_no_more(cluster: Cluster) -> None:
+    cluster.home.shards.links.to(1).stream.queued_bytes = relay_messages.QUEUED_BYTES_MAX + 1
+    assert cluster.client()("SET b 1", "SET c 1") == ["TRYAGAIN", OK]
+
+
+def test_the_cluster_port_serves_its_own_slots_and_redirects_the_others(cluster: Cluster) -> None:
+    client = cluster.client(1, Routing.REDIRECTED)
+    assert client("SET b 1", "SET a 1", "GET b", "MULTI", "GET c", "EXEC") == [
+        OK,
+        "MOVED",
+        b"1",
+        OK,
+        "MOVED",
+        "EXECABORT",
+    ]
+
+
+def test_the_cluster_port_holds_a_command_for_a_slot_on_its_way(cluster: Cluster) -> None:
+    source, client = cluster.by_number[1], cluster.client(2, Routing.REDIRECTED)
+    source.replica.status.refusal = ShuttingDown()
+    cluster.plan(b=2)
+    assert client("SET b 1", "GET c", seconds=0.1) == []
+    assert client(seconds=0.3) == ["MOVED", None]
+    # The map says that the slot was given.
+    client.node.map.owners[slot_of(b"b")] = 2
+    assert client("SET b 1", seconds=0.5) == []
+    source.replica.status.refusal = None
+    source.table.changed()
+    assert client(seconds=1.4) == [OK]
