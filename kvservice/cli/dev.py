@@ -22,6 +22,7 @@ from typing import Final
 
 from kvservice.cli.complaint import complain
 from kvservice.cli.local_cluster import HOST, LocalCluster, LocalNode, NoCluster, PortsTaken
+from kvservice.cli.local_shards import ShardSetup
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE, EXIT_USAGE
 from kvservice.settings.printable import printable
 
@@ -29,14 +30,14 @@ POLL_SECONDS: Final = 0.1
 READY_SECONDS: Final = 60.0
 
 
-def dev_command(count: int | None, directory: Path | None, arguments: Sequence[str]) -> int:
-    """Run a cluster of ``count`` nodes, or the one stored in ``directory``, and return the exit code.
+def dev_command(count: int | None, directory: Path | None, arguments: Sequence[str], shards: int | None = None) -> int:
+    """Run ``count`` nodes for each shard, or the cluster stored in ``directory``, and return the exit code.
 
     ``arguments`` are extra flags for ``redan serve``.
     """
     cluster_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
     try:
-        cluster = LocalCluster(cluster_dir, count)
+        cluster = LocalCluster(cluster_dir, count, shards)
     except NoCluster as error:
         complain(error)
         return EXIT_FAILURE if isinstance(error, PortsTaken) else EXIT_USAGE
@@ -48,17 +49,21 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
         signal.signal(number, lambda _number, _frame: stopping.set())
     restarting = threading.Event()
     signal.signal(signal.SIGUSR1, lambda _number, _frame: restarting.set())
+    setup = ShardSetup(cluster)
     try:
         cluster.start(arguments)
-        return _watch(cluster, stopping, restarting, is_kept=directory is not None)
+        return _watch(cluster, setup, stopping, restarting, is_kept=directory is not None)
     finally:
         _say("stopping")
+        setup.stop()
         cluster.stop()
         if directory is None:
             shutil.rmtree(cluster_dir, ignore_errors=True)
 
 
-def _watch(cluster: LocalCluster, stopping: threading.Event, restarting: threading.Event, *, is_kept: bool) -> int:
+def _watch(
+    cluster: LocalCluster, setup: ShardSetup, stopping: threading.Event, restarting: threading.Event, *, is_kept: bool
+) -> int:
     """Report when the cluster is ready and when a node exits, until all have exited or a signal arrives."""
     count = len(cluster.nodes)
     _say(f"{count} node{'s' * (count > 1)}, data in {cluster.directory}{'' if is_kept else ' (removed at the end)'}")
@@ -77,12 +82,14 @@ def _watch(cluster: LocalCluster, stopping: threading.Event, restarting: threadi
                 node.start_again()
                 running.append(node)
                 _say(f"{node.name} has started again with pid {node.pid}")
-        if not is_announced and running and all(node.is_ready() for node in running):
+        if not is_announced and running and setup.poll() and all(node.is_ready() for node in running):
             is_announced = True
             _print_addresses(cluster)
         elif not is_announced and monotonic() > deadline:
             is_announced = True
             _say(f"not all nodes are ready after {READY_SECONDS:.0f} s; their logs are in {cluster.directory}")
+            for command in setup.commands:
+                _say(f"this has not succeeded yet (see {setup.log_path}): redan {' '.join(command)}")
     if stopping.is_set():
         return EXIT_CLEAN
     codes = {node.exit_code() for node in cluster.nodes}
@@ -110,6 +117,9 @@ def _print_addresses(cluster: LocalCluster) -> None:
     _say(f"  redis-cli -p {first['resp']} SET greeting hello")
     _say(f"  redis-cli -p {last['resp']} GET greeting")
     _say(f"  redan ctl status --endpoint {HOST}:{first['grpc']}")
+    if cluster.shards:
+        _say(f"  redis-cli -c -p {first['cluster']} GET greeting")
+        _say(f"  redan ctl shard list --endpoint {HOST}:{first['grpc']}")
     _say("Ctrl-C stops all of them; kill -9 one of the pids to see how the others react")
 
 
@@ -119,6 +129,7 @@ def _row(node: LocalNode) -> tuple[str, ...]:
         node.name,
         f"pid {node.pid}",
         f"redis {HOST}:{ports['resp']}",
+        *([f"cluster {HOST}:{ports['cluster']}"] if "cluster" in ports else []),
         f"gRPC {HOST}:{ports['grpc']}",
         f"console http://{HOST}:{ports['admin']}/",
     )

@@ -3,24 +3,27 @@
 Guarantees: all started processes have exited when ``stop`` returns; they get SIGTERM, then SIGKILL after STOP_SECONDS.
     Nothing restarts by itself. A reused directory gets the same ports, because the members have stored them.
 Leaves to the caller: printing, and signal handling (cli/dev).
-Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log.
+Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log. The nodes are
+    named n1, n2, …; with shards s0-n1, s0-n2, … s1-n1, …
 """
 
 from __future__ import annotations
 
 import http.client
 import json
+import re
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
 HOST: Final = "127.0.0.1"
 LISTENERS: Final = ("resp", "grpc", "peer", "admin")
-FIRST_PORTS: Final = {"resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301}
+WITH_SHARDS: Final = (*LISTENERS, "cluster")
+FIRST_PORTS: Final = {"resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301, "cluster": 7501}
 """The first node's ports, which are easy to remember. Used if they and the following ones are free."""
 NODES: Final = 3
 STOP_SECONDS: Final = 20.0
@@ -43,6 +46,7 @@ class LocalNode:
         self.name = name
         self.directory = directory
         self.ports = ports
+        self.shard = _shard_of(name)
         self._process: subprocess.Popen[bytes] | None = None
         self._arguments: Sequence[str] = ()
 
@@ -62,8 +66,8 @@ class LocalNode:
         self.directory.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, "-m", "kvservice", "serve", "--name", self.name]
         command += ["--data-dir", str(self.directory / "data")]
-        for listener in LISTENERS:
-            command += [f"--{listener}-addr", f"{HOST}:{self.ports[listener]}"]
+        for listener, port in self.ports.items():
+            command += [f"--{listener}-addr", f"{HOST}:{port}"]
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
                 [*command, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -114,18 +118,22 @@ class LocalNode:
 class LocalCluster:
     """The node processes of one cluster."""
 
-    def __init__(self, directory: Path, count: int | None) -> None:
-        # With count=None, use the number of nodes stored in the directory, or else NODES. Raises NoCluster.
+    def __init__(self, directory: Path, count: int | None, shards: int | None = None) -> None:
+        # count: the nodes of each shard. For None, use what the directory stores, or else a default. Raises NoCluster.
         self.directory = directory
         self.nodes = [
-            LocalNode(name, directory / name, ports) for name, ports in _ports_of_all(directory, count).items()
+            LocalNode(name, directory / name, ports) for name, ports in _ports_of_all(directory, count, shards).items()
         ]
+        self.shards = _count_shards([node.name for node in self.nodes])
+        """The number of shards; 0 for a cluster that is not prepared for them."""
 
     def start(self, arguments: Sequence[str]) -> None:
         """Start all nodes. ``arguments`` are extra flags for ``redan serve``."""
-        members = ",".join(f"{node.name}={HOST}:{node.ports['peer']}" for node in self.nodes)
+        home = ",".join(f"{HOST}:{node.ports['peer']}" for node in self.nodes if not node.shard)
         for node in self.nodes:
-            node.start(["--initial-cluster", members, *arguments])
+            members = [f"{each.name}={HOST}:{each.ports['peer']}" for each in self.nodes if each.shard == node.shard]
+            of_shard = ["--shard", str(node.shard), "--home", home] if node.shard else []
+            node.start(["--initial-cluster", ",".join(members), *of_shard, *arguments])
 
     def stop(self) -> None:
         """Send SIGTERM to all nodes, and wait for them to exit."""
@@ -148,24 +156,41 @@ def _as_text(line: str) -> str:
     return " ".join(words)
 
 
-def _ports_of_all(directory: Path, count: int | None) -> dict[str, dict[str, int]]:
+def _shard_of(name: str) -> int:
+    found = re.match(r"s(\d+)-", name)
+    return int(found[1]) if found else 0
+
+
+def _count_shards(names: Iterable[str]) -> int:
+    return len({_shard_of(name) for name in names if name.startswith("s")})
+
+
+def _ports_of_all(directory: Path, count: int | None, shards: int | None) -> dict[str, dict[str, int]]:
     """Return each node's ports: those stored in the directory, or else free ones, which are then stored."""
     ports_file = directory / "cluster.json"
     if ports_file.exists():
         ports = _stored_ports(ports_file)
-        if count not in (None, len(ports)):
-            raise NoCluster(f"{directory} holds a cluster of {len(ports)}, and --nodes says {count}")
+        stored_shards = _count_shards(ports)
+        if shards not in (None, stored_shards):
+            raise NoCluster(
+                f"{directory} holds a cluster with {stored_shards or 'no'} shards, and --shards says {shards}"
+            )
+        if count not in (None, stored := len(ports) // max(1, stored_shards)):
+            raise NoCluster(
+                f"{directory} holds {'shards' if stored_shards else 'a cluster'} of {stored}, and --nodes says {count}"
+            )
         taken = [f"{name} {listener} {HOST}:{port}" for name, port, listener in _flat(ports) if not _is_free(port)]
         if taken:
             raise PortsTaken(f"{directory} holds a cluster whose addresses are in use: {', '.join(taken)}")
         return ports
-    count = count or NODES
-    ports = {
-        f"n{number}": {p: first + number - 1 for p, first in FIRST_PORTS.items()} for number in range(1, count + 1)
-    }
+    names = [f"n{number + 1}" for number in range(count or (1 if shards else NODES))]
+    if shards:
+        names = [f"s{shard}-{name}" for shard in range(shards) for name in names]
+    listeners = WITH_SHARDS if shards else LISTENERS
+    ports = {name: {each: FIRST_PORTS[each] + place for each in listeners} for place, name in enumerate(names)}
     if not all(_is_free(port) for _, port, _ in _flat(ports)):
-        free = iter(_free_ports(count * len(LISTENERS)))
-        ports = {name: {listener: next(free) for listener in LISTENERS} for name in ports}
+        free = iter(_free_ports(len(names) * len(listeners)))
+        ports = {name: {listener: next(free) for listener in listeners} for name in ports}
     try:
         directory.mkdir(parents=True, exist_ok=True)
         ports_file.write_text(json.dumps(ports, indent=2) + "\n")
@@ -178,9 +203,8 @@ def _stored_ports(ports_file: Path) -> dict[str, dict[str, int]]:
     """Read what ``_ports_of_all`` wrote. Raises NoCluster."""
     try:
         ports: dict[str, dict[str, int]] = json.loads(ports_file.read_text())
-        return {
-            name: {listener: int(listeners[listener]) for listener in LISTENERS} for name, listeners in ports.items()
-        }
+        listeners = WITH_SHARDS if _count_shards(ports) else LISTENERS
+        return {name: {listener: int(stored[listener]) for listener in listeners} for name, stored in ports.items()}
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise NoCluster(f"{ports_file} cannot be read: {error!r}; name another --dir") from error
 

@@ -95,13 +95,19 @@ def serve(context: typer.Context) -> None:
 
 @app.command(
     context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
-    epilog=examples("redan dev", "redan dev --nodes 5 --dir ./cluster --maxmemory 100mb"),
+    epilog=examples("redan dev", "redan dev --nodes 5 --dir ./cluster --maxmemory 100mb", "redan dev --shards 3"),
 )
 def dev(
     context: typer.Context,
     nodes: Annotated[
         int | None,
         typer.Option("--nodes", metavar="N", min=1, max=9, help="Number of nodes; by default 3, or as stored in DIR."),
+    ] = None,
+    shards: Annotated[
+        int | None,
+        typer.Option(
+            "--shards", metavar="N", min=1, max=9, help="Run N shards (experimental), by default of one node each."
+        ),
     ] = None,
     directory: Annotated[
         Path | None, typer.Option("--dir", metavar="DIR", help="Keep the data here; by default it is temporary.")
@@ -110,7 +116,7 @@ def dev(
     """Run a cluster on this machine until Ctrl-C. Other flags are passed to each `redan serve`."""
     from kvservice.cli.dev import dev_command
 
-    raise typer.Exit(dev_command(nodes, directory, context.args))
+    raise typer.Exit(dev_command(nodes, directory, context.args, shards))
 
 
 @app.command(epilog=examples("redan recover ./data --name n1", "redan recover ./data --name n1 --yes"))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from kvservice.cluster.errors import Removed
 from kvservice.cluster.liveness import PeerLiveness
-from kvservice.cluster.members import Members
+from kvservice.cluster.members import Member, Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.replica import Replica
 from kvservice.node.components import MemberView, PeerView, Sighting
@@ -76,7 +76,7 @@ class GroupView:
         """Return every member, voters first; this node alone before any are known."""
         return [
             MemberView(name, is_voter, at.resp, at.peer, at.resp_tls, at.cluster, at.cluster_tls, at.grpc, at.grpc_tls)
-            for name, is_voter, at in self._members.rows() or [(self._members.name, True, self._members.own)]
+            for name, is_voter, at in self._members.rows() or [Member(self._members.name, True, self._members.own)]
         ]
 
     def sighting(self, name: str) -> Sighting:

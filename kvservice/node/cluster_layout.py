@@ -33,8 +33,8 @@ class ShownMember(NamedTuple):
     peer_port: int
     is_myself: bool
     is_connected: bool
-    index: int
-    """The log index that it is known to have."""
+    log_index: int
+    """The last entry that it is known to have."""
 
 
 class ShownShard(NamedTuple):
@@ -145,5 +145,5 @@ def _shown(
         peer_port=endpoint_of(member.peer_address).port,
         is_myself=False,
         is_connected=endpoint.port > 0 and sighting.is_active,
-        index=sighting.index,
+        log_index=sighting.index,
     )

@@ -156,3 +156,13 @@ def test_nodes_end_with_the_terminal_that_they_were_started_in(tmp_path: Path) -
             assert not is_alive(int(pid))
     finally:
         signal.signal(signal.SIGHUP, before)
+
+
+def test_shards_start_with_their_share_of_the_slots(tmp_path: Path) -> None:
+    with dev(tmp_path, "--shards", "2") as cluster:
+        ports = re.findall(r"^  s\d-n1  pid \d+ +redis \S+ +cluster [\d.]+:(\d+)", cluster.wait_for(TOLD), re.MULTILINE)
+        with redis.Redis(port=int(ports[0]), socket_timeout=WAIT_S) as client:
+            ranges = client.execute_command("CLUSTER", "SLOTS")
+        counts = [sum(last + 1 - first for first, last, master in ranges if master[1] == int(port)) for port in ports]
+        assert counts == [8192, 8192]
+        assert cluster.interrupt() == 0

@@ -178,7 +178,7 @@ def _described(shard: ShownShard, member: ShownMember) -> Reply:
         b"ip": host,
         b"endpoint": host,
         b"role": b"master" if member is shard.master else b"replica",
-        b"replication-offset": member.index,
+        b"replication-offset": member.log_index,
         b"health": b"online" if member.is_connected else b"failed",
     }
 
@@ -298,7 +298,7 @@ def _asked(call: ServerCall, slot: int, command: Args) -> Pending:
     def answered(replies: list[Reply]) -> None:
         pending.resolve(replies[0])
 
-    if shard_map.plan is not None and session.routing is Routing.RELAYED:
+    if shard_map.plan is not None and session.routing is not Routing.REDIRECTED:
         call.node.ask_shard(shard_map.owner_of(slot), session.db, [command], answered)
     else:
         call.service.ask(session.db, [command], answered)

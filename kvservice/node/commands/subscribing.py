@@ -7,12 +7,22 @@ Reference: the Redis command pages of the pubsub group, and of MONITOR.
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Final
+
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.errors import RequestError
+from kvservice.errors import CrossSlot, Moved, NotWithShards, RedanError, RequestError
+from kvservice.keyspace.slots import slot_of
+from kvservice.node.cluster_layout import redirection
 from kvservice.node.ports import ServerCall, ServerHandler
-from kvservice.protocol.reply import OK, Pending, Reply, Several
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Several
+from kvservice.protocol.session import Routing
 from kvservice.protocol.table import ALL_KEYS, Args, Plane
+from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD
+
+POLL_SECONDS: Final = 0.01
+"""How often SSUBSCRIBE checks whether its slot has arrived. A move aims at a pause of 30 ms."""
 
 command = CommandGroup("pubsub", plane=Plane.SERVER)
 
@@ -23,6 +33,44 @@ def _joining(kind: bytes) -> ServerHandler:
         return call.service.subscribe(call.session, kind, args[1:])
 
     return subscribe
+
+
+def _join_shard_channels(call: ServerCall, args: Args) -> Reply | Pending:
+    """With shards, only the owner of a channel's slot has its messages, and a subscription cannot be relayed."""
+    _check_feeds(call, args)
+    if call.node.shard_map.plan is None:
+        return call.service.subscribe(call.session, SHARD, args[1:])
+    slot = slot_of(args[1])
+    if any(slot_of(name) != slot for name in args[2:]):
+        raise CrossSlot
+    pending = Pending()
+    _join_when_owned(call, args[1:], slot, pending, call.node.config.leader_wait_ms / 1000)
+    return pending
+
+
+def _join_when_owned(call: ServerCall, names: Args, slot: int, pending: Pending, left_s: float) -> None:
+    """Subscribe, or name the owner. Like any command, this waits for a slot that is on its way to this shard."""
+    node, session = call.node, call.session
+    if session.is_closed:
+        return
+    if node.machine.context.tables.of(ShardTable).owns(slot):
+        call.service.subscribe(session, SHARD, names).then(pending.resolve)
+    elif left_s > 0 and node.shard_map.owner_of(slot) == node.shard_map.number:
+        call.service.after(POLL_SECONDS, partial(_join_when_owned, call, names, slot, pending, left_s - POLL_SECONDS))
+    else:
+        pending.resolve(
+            ErrorReply(Moved(str(slot)) if session.routing is Routing.REDIRECTED else _not_relayed(call, slot))
+        )
+
+
+def _not_relayed(call: ServerCall, slot: int) -> RedanError:
+    error = redirection(call.node, call.session, slot)
+    if not isinstance(error, Moved):
+        return error
+    return NotWithShards(
+        f"SSUBSCRIBE is not relayed, and slot {slot} is on another shard; send it to {error.text.split()[1]}, or use a "
+        "cluster client or SUBSCRIBE"
+    )
 
 
 def _leaving(kind: bytes) -> ServerHandler:
@@ -50,7 +98,7 @@ def _no_keys(_args: Args) -> Args:
 
 
 command.add(
-    _joining(SHARD), "ssubscribe shardchannel+", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
+    _join_shard_channels, "ssubscribe shardchannel+", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
     positions=ALL_KEYS, complexity="O(N) where N is the number of names", find_keys=_no_keys, while_subscribed=True,
     channels=slice(1, None), needs_connection=True, summary="Hears what is published to channels of shards.",
 )  # fmt: skip

@@ -50,3 +50,13 @@ def test_a_directory_that_cannot_be_made_is_refused(tmp_path: Path, capsys: pyte
     (tmp_path / "file").write_bytes(b"")
     assert dev_command(3, tmp_path / "file", []) == 2
     assert "cannot be used" in capsys.readouterr().err
+
+
+def test_a_directory_keeps_its_shards(tmp_path: Path) -> None:
+    first = LocalCluster(tmp_path, 2, 2)
+    assert [(node.name, node.shard) for node in first.nodes] == [("s0-n1", 0), ("s0-n2", 0), ("s1-n1", 1), ("s1-n2", 1)]
+    assert len({port for node in first.nodes for port in node.ports.values()}) == 4 * (len(LISTENERS) + 1)
+    again = LocalCluster(tmp_path, None)
+    assert (again.shards, [node.ports for node in again.nodes]) == (2, [node.ports for node in first.nodes])
+    with pytest.raises(NoCluster, match="holds a cluster with 2 shards, and --shards says 3"):
+        LocalCluster(tmp_path, None, 3)

@@ -47,6 +47,13 @@ public final class Clients {
       // end snippet
       return client::incr;
     }
+
+    /** Like the other "shards" clients, it has the defaults but for timeouts: tests/system/test_shard_clients.py. */
+    static Counter shards() {
+      var config = DefaultJedisClientConfig.builder().timeoutMillis(60_000).build();
+      var seeds = java.util.Set.of(new redis.clients.jedis.HostAndPort(host, port));
+      return redis.clients.jedis.RedisClusterClient.builder().nodes(seeds).clientConfig(config).build()::incr;
+    }
   }
 
   static final class WithLettuce {
@@ -89,6 +96,10 @@ public final class Clients {
     static Counter defaults() {
       var uri = RedisURI.Builder.redis(host, port).withPassword(password).build();
       return RedisClient.create(uri).connect().sync()::incr;
+    }
+
+    static Counter shards() {
+      return RedisClusterClient.create(RedisURI.create(host, port)).connect().sync()::incr;
     }
 
     static Counter sentinel() {
@@ -154,6 +165,8 @@ public final class Clients {
   private static Counter connect(String name) {
     return switch (name) {
       case "Jedis" -> WithJedis.connect();
+      case "Jedis/shards" -> WithJedis.shards();
+      case "Lettuce/shards" -> WithLettuce.shards();
       case "Lettuce" -> WithLettuce.standalone();
       case "Lettuce-6" -> WithLettuce.patient();
       case "Lettuce/defaults" -> WithLettuce.defaults();

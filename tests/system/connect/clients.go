@@ -65,6 +65,15 @@ var clients = map[string]func() (counter, error){
 		// end snippet
 		return withRueidis(client, err)
 	},
+	// Cluster clients with their defaults but for timeouts, for tests/system/test_shard_clients.py.
+	"go-redis/shards": func() (counter, error) {
+		client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{address}, ReadTimeout: time.Minute})
+		return func(key string) (int64, error) { return client.Incr(ctx, key).Result() }, nil
+	},
+	"rueidis/shards": func() (counter, error) {
+		client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, ConnWriteTimeout: time.Minute})
+		return func(key string) (int64, error) { return client.Do(ctx, client.B().Incr().Key(key).Build()).AsInt64() }, err
+	},
 	"rueidis/defaults": func() (counter, error) {
 		return withRueidis(rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, Password: password}))
 	},

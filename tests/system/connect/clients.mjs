@@ -4,7 +4,7 @@ import { createInterface } from "node:readline";
 
 const require = createRequire(`${process.env.PACKAGES}/`);
 const Redis = require("ioredis");
-const { createClient, TimeoutReadError } = require("redis");
+const { createClient, createCluster, TimeoutReadError } = require("redis");
 
 const [password, ...addresses] = process.argv.slice(2);
 const [{ host, port }, ...nodes] = addresses
@@ -45,6 +45,16 @@ const clients = {
     });
     client.on("error", (error) => console.error(error.message));
     // end snippet
+    return client;
+  },
+
+  // Cluster clients with their defaults but for timeouts, for tests/system/test_shard_clients.py.
+  "ioredis/shards": () => new Redis.Cluster([{ host, port }], { slotsRefreshTimeout: 60000 }),
+
+  async "node-redis/shards"() {
+    const client = createCluster({ rootNodes: [{ socket: { host, port } }] });
+    client.on("error", (error) => console.error(error.message));
+    await client.connect();
     return client;
   },
 

@@ -94,6 +94,11 @@ CLIENTS = {
     "valkey-glide/all-nodes": lambda: glide_with_all_nodes(NodeDiscoveryMode.STANDARD),
     "valkey-glide/static": lambda: glide_with_all_nodes(NodeDiscoveryMode.STATIC),
     "valkey-glide/cluster": glide_cluster,
+    # Cluster clients with their defaults but for timeouts, for tests/system/test_shard_clients.py.
+    "redis-py/shards": lambda: redis.RedisCluster(host, port, socket_timeout=60),
+    "valkey-glide/shards": lambda: GlideClusterClient.create(
+        GlideClusterClientConfiguration([NodeAddress(host, port)], request_timeout=60_000)
+    ),
 }
 
 

@@ -1,0 +1,128 @@
+"""The cluster port of real shards: redirections on every path, with TLS, with and without the compiled front."""
+
+import socket
+import ssl
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from kvservice.keyspace.slots import slot_of
+from tests.harness.oracle import Connection
+from tests.harness.shard_processes import ShardProcesses
+from tests.harness.tls_nodes import Certificates, tls_options
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    return Certificates(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, certificates):
+    """Two shards. Shard 1 runs without compiled modules."""
+    options = ("--fsync", "always", "--cluster-tls-addr", "127.0.0.1:0", *tls_options(certificates.good, "no"))
+    with ShardProcesses(tmp_path_factory.mktemp("shards"), options=options) as shards:
+        shards.prepare()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("REDAN_COMPILED", "no")
+            shards.start(1)
+        shards.rebalance(2)
+        yield shards
+
+
+class Client(Connection):
+    def say(self, *lines):
+        return [reply.decode().strip() for reply in self.send([line.encode().split() for line in lines])]
+
+    def close(self):
+        self.socket.close()
+
+
+def connect(cluster, number, plane="cluster"):
+    return closing(Client(cluster[number]["n1"].connect(plane)))
+
+
+def moved(cluster, number, key, plane="cluster"):
+    return "-MOVED {} {}:{}".format(slot_of(key.encode()), *cluster[number]["n1"].addresses[plane])
+
+
+@pytest.mark.parametrize(("here", "there"), [(0, 1), (1, 0)])
+def test_a_key_of_another_shard_is_redirected(cluster, here, there):
+    own, foreign = cluster.key_on(here), cluster.key_on(there)
+    redirected = moved(cluster, there, foreign)
+    with connect(cluster, here) as client:
+        for line in (
+            "GET {}",
+            "SET {} 1",
+            "APPEND {} 1",
+            "BLPOP {} 0",
+            "WATCH {}",
+            "EVAL return 1 {}",
+            "SPUBLISH {} m",
+        ):
+            assert client.say(line.format(foreign)) == [redirected], line
+        replies = client.say(f"SET {own} 1", f"SET {foreign} 1", f"INCR {own}", f"GET {foreign}", "PING")
+        assert replies == ["+OK", redirected, ":2", redirected, "+PONG"]
+        assert client.say(f"MGET {own} {foreign}")[0].startswith("-CROSSSLOT")
+        # As in Redis, the redirection comes when the command is queued, or else from EXEC.
+        assert redirected in client.say("MULTI", f"SET {foreign} 1", "EXEC")
+        assert client.say(f"SSUBSCRIBE {foreign}") == [redirected]
+        assert client.say(f"SSUBSCRIBE {own} {foreign}")[0].startswith("-CROSSSLOT")
+
+
+def test_a_client_with_tls_is_redirected_to_a_port_with_tls(cluster, certificates):
+    context = ssl.create_default_context(cafile=certificates.good.authority)
+    key = cluster.key_on(1)
+    connected = socket.create_connection(cluster[0]["n1"].addresses["cluster_tls"])
+    with closing(Client(context.wrap_socket(connected, server_hostname="127.0.0.1"))) as client:
+        assert client.say(f"GET {key}") == [moved(cluster, 1, key, "cluster_tls")]
+
+
+def test_keys_of_a_slot_are_counted_by_its_owner_unless_one_shard_is_asked(cluster):
+    key = cluster.key_on(1, "counted")
+    count = f"CLUSTER COUNTKEYSINSLOT {slot_of(key.encode())}"
+    with connect(cluster, 1) as owner, connect(cluster, 0) as other, connect(cluster, 0, "resp") as plain:
+        owner.say(f"SET {key} 1")
+        assert [client.say(count) for client in (owner, other, plain)] == [[":1"], [":0"], [":1"]]
+
+
+def test_the_plain_port_says_where_to_subscribe_to_a_shard_channel(cluster):
+    with connect(cluster, 0, "resp") as client:
+        [error] = client.say(f"SSUBSCRIBE {cluster.key_on(1)}")
+    assert "SSUBSCRIBE is not relayed" in error
+    assert "send it to {}:{},".format(*cluster[1]["n1"].addresses["cluster"]) in error
+
+
+def test_a_move_redirects_a_blocked_client_and_unsubscribes_a_shard_channel(cluster):
+    key = cluster.key_on(0, "moving")
+    with connect(cluster, 0) as blocked, connect(cluster, 0) as subscriber, connect(cluster, 0) as other:
+        assert "ssubscribe" in subscriber.say(f"SSUBSCRIBE {key}")[0]
+        blocked.socket.sendall(f"BLPOP {key} 0\r\n".encode())
+        cluster[0].until(lambda: "blocked_clients:1" in other.say("INFO clients")[0], "the client to block")
+        cluster.shard_ctl("move", str(slot_of(key.encode())), "--to", "1")
+        assert blocked.receive().decode().strip() == moved(cluster, 1, key)
+        assert b"sunsubscribe" in subscriber.receive()
+    cluster.until_maps_agree()
+
+
+def test_redis_cli_finds_the_cluster_in_order(cluster):
+    address = "{}:{}".format(*cluster[1]["n1"].addresses["resp"])
+    command = ["redis-cli", "--cluster", "check", address]
+    checked = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert checked.returncode == 0, checked.stdout
+    assert "All nodes agree about slots configuration" in checked.stdout
+    assert "All 16384 slots covered" in checked.stdout
+
+
+def test_redirections_follow_a_new_leader_of_the_owner(tmp_path):
+    with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "5000")) as cluster:
+        key, owner = cluster.key_on(1), cluster[1]
+        [successor] = owner.followers()
+        owner.ctl("transfer", successor.name)
+        expected = "-MOVED {} {}:{}".format(slot_of(key.encode()), *successor.addresses["cluster"])
+        for node in cluster[0].running():
+            with closing(Client(node.connect("cluster"))) as client:
+                owner.until(lambda: client.say(f"GET {key}") == [expected], "the redirection to the new leader")
+        with closing(Client(owner.followers()[0].connect("cluster"))) as client:
+            assert client.say(f"SET {key} 1") == ["+OK"], "a follower serves its own shard"
