@@ -22,7 +22,7 @@ import json
 import re
 from bisect import insort
 from collections.abc import AsyncIterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 import google_crc32c
 import msgspec
@@ -112,9 +112,7 @@ class Archive:
         if (content := await self.store.get(name)) is None:
             return None
         try:
-            fields = msgspec.json.decode(content, type=dict)
-            if fields.pop("crc32c", None) != _crc(json.dumps(fields, sort_keys=True).encode()):
-                raise ValueError("its checksum does not match")
+            fields = decode_checked(content)
             if fields.get("format", 0) > FORMAT or fields.get("feature_level", 0) > NEWEST_LEVEL:
                 raise BackupError(f"{self.store.target} was written by a newer version of Redan; use that one")
             manifest = msgspec.convert(fields, Manifest)
@@ -236,8 +234,7 @@ class Archive:
 
     async def _put_manifest(self, name: str, archived_index: int = 0, snapshot: Snapshot | None = None) -> None:
         fields = msgspec.to_builtins(Manifest(FORMAT, NEWEST_LEVEL, self.catalog.cluster_id, archived_index, snapshot))
-        fields["crc32c"] = _crc(json.dumps(fields, sort_keys=True).encode())
-        await self.store.put(name, json.dumps(fields, indent=2).encode() + b"\n")
+        await self.store.put(name, encode_checked(fields))
 
     # -- removing -----------------------------------------------------------------------------------------------------
 
@@ -276,6 +273,20 @@ class Archive:
         await self.store.delete([f"{folder}/{FINISHED}"])
         await self.store.delete([name for name in self._folders.pop(folder, ()) if name.endswith(".part")])
         await self.store.delete([f"{folder}/{UNFINISHED}"])
+
+
+def encode_checked(fields: dict[str, Any]) -> bytes:
+    """Return the content of a JSON file with a checksum."""
+    checksum = _crc(json.dumps(fields, sort_keys=True).encode())
+    return json.dumps(fields | {"crc32c": checksum}, indent=2).encode() + b"\n"
+
+
+def decode_checked(content: bytes) -> dict[str, Any]:
+    """Return the fields that ``encode_checked`` was given. Raises ValueError or MsgspecError."""
+    fields: dict[str, Any] = msgspec.json.decode(content, type=dict)
+    if fields.pop("crc32c", None) != _crc(json.dumps(fields, sort_keys=True).encode()):
+        raise ValueError("its checksum does not match")
+    return fields
 
 
 def _crc(content: bytes) -> str:

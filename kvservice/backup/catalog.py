@@ -113,6 +113,11 @@ class Catalog:
             [self.snapshots[0].index, *(gap.last_index for gap in self.gaps), *(file.last_index for file in self.log)]
         )
 
+    @property
+    def last_stamp_ms(self) -> int:
+        """The time of the last entry that can be restored; 0 without a snapshot."""
+        return self.spans()[-1].last_stamp_ms if self.snapshots else 0
+
     def span_of(self, snapshot: Snapshot) -> Span:
         """Return what can be restored from one snapshot."""
         span = Span(snapshot, [])

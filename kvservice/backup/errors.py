@@ -2,6 +2,7 @@
 
 BackupError
 ├── UsageError         the arguments or the environment have to change
+│   └── MixedEndpointsError
 ├── DamageError        a file of the target is missing or corrupt
 ├── StoreError         the directory or the bucket failed; it may work later
 └── NodeError          the node failed; another node, or a later attempt, may work
@@ -15,6 +16,10 @@ class BackupError(Exception):
 
 class UsageError(BackupError):
     """The arguments or the environment have to change."""
+
+
+class MixedEndpointsError(UsageError):
+    """The endpoints have different cluster ids, which is right only for the shards of one cluster."""
 
 
 class DamageError(BackupError):

@@ -28,6 +28,7 @@ from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
 from kvservice.cluster import cluster_meta as meta_format
+from kvservice.commands.internal import shard_copies
 from kvservice.commands.internal.backups import RESTORED
 from kvservice.protocol.encoding import encode_command
 from persistence.data_dir import SALT_BYTES, Meta, write_meta
@@ -51,8 +52,13 @@ class Restored(NamedTuple):
     last_stamp_ms: int
 
 
-async def restore(archive: Archive, moment: Moment | None, path: Path, name: str, report: Report) -> Restored:
-    """Restore ``moment``, or else the latest point, into a directory. Raises BackupError, StorageError, OSError."""
+async def restore(
+    archive: Archive, moment: Moment | None, path: Path, name: str, report: Report, seed: bytes | None = None
+) -> Restored:
+    """Restore ``moment``, or else the latest point, into a directory. Raises BackupError, StorageError, OSError.
+
+    ``seed`` is the same for the shards that are restored together (backup/shard_restoring).
+    """
     moment = moment or _latest(archive.catalog)
     spans = _spans_with(archive.catalog, moment)
     for problem in archive.catalog.problems():
@@ -74,11 +80,12 @@ async def restore(archive: Archive, moment: Moment | None, path: Path, name: str
         await asyncio.to_thread(disk.fsync_dir, file.parent)
         wal, _ = await asyncio.to_thread(Wal.open, path / "wal", disk, WalOptions(), salt=salt)
         try:
-            last = await _write_log(archive, span, moment, Storage(wal), report)
+            last = await _write_log(archive, span, moment, Storage(wal), report, seed)
             await asyncio.to_thread(wal.close)
         finally:
             wal.close(seal=False)
-        cluster_meta = meta_format.ClusterMeta(salt.hex(), alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
+        cluster_id = salt.hex() if seed is None else shard_copies.restored_id(archive.catalog.cluster_id, seed)
+        cluster_meta = meta_format.ClusterMeta(cluster_id, alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
         await asyncio.to_thread(
             write_meta, path, disk, Meta(name.encode(), salt, True, meta_format.encode(cluster_meta))
         )
@@ -138,7 +145,9 @@ async def _write_snapshot(archive: Archive, snapshot: Snapshot, path: Path, memb
         await asyncio.to_thread(os.fsync, file.fileno())
 
 
-async def _write_log(archive: Archive, span: Span, moment: Moment, storage: Storage, report: Report) -> Entry:
+async def _write_log(
+    archive: Archive, span: Span, moment: Moment, storage: Storage, report: Report, seed: bytes | None
+) -> Entry:
     """Write the entries up to the moment and the first entry of the new cluster; return the last old entry."""
     snapshot = span.snapshot
     last = Entry(snapshot.term, snapshot.index, EntryKind.NOOP, snapshot.stamp_ms, b"")
@@ -160,8 +169,12 @@ async def _write_log(archive: Archive, span: Span, moment: Moment, storage: Stor
                 break
     except DamageError as error:
         raise DamageError(f"{error}; --to-index {last.index} restores what comes before it") from None
-    first = Entry(last.term + 1, last.index + 1, EntryKind.COMMANDS, last.stamp_ms, encode_command([RESTORED]))
-    await _append(storage, HardState(first.term, ""), [first])
+    commands = [[RESTORED]] if seed is None else [[RESTORED], [shard_copies.RESTORED, seed]]
+    first = [
+        Entry(last.term + 1, index, EntryKind.COMMANDS, last.stamp_ms, encode_command(command))
+        for index, command in enumerate(commands, last.index + 1)
+    ]
+    await _append(storage, HardState(last.term + 1, ""), first)
     return last
 
 

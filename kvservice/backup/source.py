@@ -18,7 +18,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from kvservice.backup.catalog import Snapshot
-from kvservice.backup.errors import BackupError, NodeError, NotKeptError, UsageError
+from kvservice.backup.errors import BackupError, MixedEndpointsError, NodeError, NotKeptError
 from kvservice.cluster.client import explained
 from kvservice.errors import NewerVersionNeeded
 from kvservice.settings.printable import printable
@@ -75,6 +75,24 @@ class Source:
     async def begin(self) -> int:
         """Wait until the node has every acknowledged write; return the index of an entry after them."""
         return int((await self._call(self._backup.BeginBackup, backup_pb2.BeginBackupRequest())).index)
+
+    async def shards(self, *, with_slots: bool = False) -> backup_pb2.ReadShardsResponse:
+        """Return what the node knows of shards; nothing if its version has none."""
+        request = backup_pb2.ReadShardsRequest(with_slots=with_slots)
+        with self._mapping_errors():
+            try:
+                response: backup_pb2.ReadShardsResponse = await self._backup.ReadShards(
+                    request, metadata=self._metadata, timeout=self._timeout_seconds
+                )
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                    raise
+                return backup_pb2.ReadShardsResponse()
+        return response
+
+    async def adopt(self, version: int, plan: bytes) -> None:
+        """Replace that version of the shard's plan. With no plan, only wait until the node has every write."""
+        await self._call(self._backup.AdoptPlan, backup_pb2.AdoptPlanRequest(version=version, plan=plan))
 
     async def record(self, target: str, snapshot: Snapshot, log_index: int) -> None:
         """Record a finished backup in the cluster."""
@@ -160,6 +178,7 @@ class Sources:
         open_channel: Callable[[str], grpc.aio.Channel],
         metadata: Metadata,
         timeout_seconds: float,
+        cluster_id: str = "",
     ) -> None:
         self._endpoints = list(dict.fromkeys(endpoints))
         self._open: Callable[[str], Source] = lambda endpoint: Source(
@@ -168,7 +187,22 @@ class Sources:
         self._known: dict[str, Source] = {}
         self._members: dict[str, str] = {}
         """Each member's address by name, kept for when all the endpoints are down."""
-        self.cluster_id = ""
+        self._reported: list[str] = []
+        """The addresses that nodes of other shards have named."""
+        self.cluster_id = cluster_id
+
+    def add(self, addresses: Sequence[str], *, is_given: bool) -> None:
+        """Add endpoints, or replace the addresses that other shards have named, which may be outdated."""
+        if is_given:
+            self._endpoints = list(dict.fromkeys([*self._endpoints, *addresses]))
+        elif addresses:
+            self._reported = [*addresses]
+
+    def source_at(self, endpoint: str) -> Source:
+        """Return the node at an address, without asking it anything."""
+        if endpoint not in self._known:
+            self._known[endpoint] = self._open(endpoint)
+        return self._known[endpoint]
 
     async def find(self, *, with_members: bool) -> list[Source]:
         """Return the nodes that answer, at least one, those at the endpoints first."""
@@ -176,23 +210,28 @@ class Sources:
         for source in found:
             self.cluster_id = self.cluster_id or source.status.cluster_id
             if source.status.cluster_id != self.cluster_id:
-                raise UsageError(
+                raise MixedEndpointsError(
                     f"{source.endpoint} belongs to the cluster {source.status.cluster_id}, not to {self.cluster_id}"
                 )
             self._members = {member.name: member.grpc_address for member in source.status.members}
         if with_members:
             names = {source.status.node for source in found}
             addresses = [address for name, address in self._members.items() if address and name not in names]
-            others, _ = await self._ask([address for address in addresses if address not in self._endpoints])
+            addresses = list(dict.fromkeys([*addresses, *self._reported]))
+            others, failures = await self._ask([address for address in addresses if address not in self._endpoints])
+            errors = errors if self._endpoints else failures
             found += [source for source in others if source.status.cluster_id == self.cluster_id]
         if not found:
             final = [error for error in errors if not isinstance(error, NodeError)]
-            raise final[0] if final else NodeError("; ".join(map(str, errors)))
+            raise final[0] if final else NodeError("; ".join(map(str, errors)) or self._unknown())
         return found
+
+    def _unknown(self) -> str:
+        return f"no node of the shard with the cluster id {self.cluster_id} is known; add one to --endpoint"
 
     async def _ask(self, endpoints: list[str]) -> tuple[list[Source], list[BackupError]]:
         async def ask(endpoint: str) -> Source | BackupError:
-            source = self._known[endpoint] = self._known.get(endpoint) or self._open(endpoint)
+            source = self.source_at(endpoint)
             try:
                 await source.refresh()
             except BackupError as error:

@@ -13,7 +13,7 @@ Leaves to the caller: closing the sources.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from time import monotonic, time
@@ -50,9 +50,21 @@ class Options:
 
 
 class Backup:
-    """One run of `redan backup`."""
+    """The backup of one cluster without shards, or of one shard."""
 
-    def __init__(self, sources: Sources, archive: Archive, options: Options, report: Report) -> None:
+    def __init__(
+        self,
+        sources: Sources,
+        archive: Archive,
+        options: Options,
+        report: Report,
+        check: Callable[[Source], Awaitable[None]] | None = None,
+    ) -> None:
+        # check: called before the backup, and after each copy of the log. It ends the run by raising.
+        self._check = check
+        self._recorded_s = 0.0
+        self._has_backed_up = False
+        self._last_warning = ""
         self._sources = sources
         self._archive = archive
         self._options = options
@@ -63,6 +75,11 @@ class Backup:
         """When this run last stored a snapshot."""
         self._stopping = asyncio.Event()
 
+    @property
+    def is_following(self) -> bool:
+        """Whether a --follow run has finished its first backup."""
+        return self._is_following
+
     def stop(self) -> bool:
         """Ask a --follow run to copy the log once more and end. Return False if it is not following or was asked."""
         is_accepted = self._is_following and not self._stopping.is_set()
@@ -71,16 +88,40 @@ class Backup:
 
     async def run(self) -> None:
         """Run the backup, switching to another node if one fails. Raises BackupError."""
-        deadline_s, last_warning = monotonic() + self._options.timeout_seconds, ""
+        await self._retrying(self._run_on)
+
+    async def advance(self) -> Source:
+        """Archive every write acknowledged so far, with a snapshot if one is due. Return the node that was read."""
+        self._sources.forget_failures()
+        return await self._retrying(self._advance_on)
+
+    async def _run_on(self, source: Source) -> None:
+        await self._checked(source)
+        await self._back_up(source)
+        if self._options.follow:
+            await self._follow(source)
+
+    async def _advance_on(self, source: Source) -> None:
+        if not self._has_backed_up or self._is_snapshot_due() or not await self._archive.has_newest_snapshot():
+            await self._back_up(source)
+            return
+        await source.begin()
+        await self._catch_up(source)
+        if monotonic() > self._recorded_s + RECORD_SECONDS:
+            await self._record(source)
+
+    async def _checked(self, source: Source) -> None:
+        if self._check is not None:
+            await self._check(source)
+
+    async def _retrying(self, work: Callable[[Source], Awaitable[None]]) -> Source:
+        deadline_s = monotonic() + self._options.timeout_seconds
         while True:
             source = None
             try:
                 source = await self._choose()
-                await self._back_up(source)
-                last_warning = ""
-                if self._options.follow:
-                    await self._follow(source)
-                return
+                await work(source)
+                return source
             except (NodeError, StoreError) as error:
                 if source is not None:
                     source.failures += 1
@@ -89,8 +130,8 @@ class Backup:
                 # Once following, only a stop request ends the retries. Before that, so do the limits or a store error.
                 if self._stopping.is_set() or (not self._is_following and (is_spent or isinstance(error, StoreError))):
                     raise
-                if str(error) != last_warning:
-                    last_warning = str(error)
+                if str(error) != self._last_warning:
+                    self._last_warning = str(error)
                     self._report.warn(f"{error}; trying again")
                 await self._pause(self._options.interval_seconds if is_spent else RETRY_SECONDS)
 
@@ -122,7 +163,7 @@ class Backup:
 
     async def _back_up(self, source: Source) -> None:
         archive = self._archive
-        await self._open_target()
+        await self.open_target()
         begin_index = None if self._options.is_stale else await source.begin()
         self._report.say(f"backing up cluster {self._sources.cluster_id} from {source} to {archive.store.target}")
         await archive.promise(0)
@@ -132,7 +173,9 @@ class Backup:
         if self._is_snapshot_due():
             await self._copy_snapshot(source)
         await self._catch_up(source)
+        await self._checked(source)
         await self._record(source)
+        self._has_backed_up, self._last_warning = True, ""
         for snapshot in await archive.prune(self._options.keep):
             self._report.say(f"removed the snapshot of index {snapshot.index}")
         for problem in archive.catalog.problems():
@@ -143,7 +186,7 @@ class Backup:
         self._is_following = True
         self._sources.forget_failures()
         self._report.say("following the log until SIGTERM or Ctrl-C")
-        recorded_s, is_last = monotonic(), False
+        is_last = False
         while not is_last:
             await self._pause(self._options.interval_seconds)
             is_last = self._stopping.is_set()
@@ -156,9 +199,9 @@ class Backup:
                 source = await self._choose()
                 await self._back_up(source)
             await self._catch_up(source)
-            if is_last or monotonic() > recorded_s + RECORD_SECONDS:
+            await self._checked(source)
+            if is_last or monotonic() > self._recorded_s + RECORD_SECONDS:
                 await self._record(source)
-                recorded_s = monotonic()
         self._report.say(f"restorable: {self._archive.catalog.spans()[-1]}")
 
     async def _pause(self, seconds: float) -> None:
@@ -169,10 +212,12 @@ class Backup:
         if not self._options.is_stale:
             catalog = self._archive.catalog
             await source.record(self._archive.store.target, catalog.snapshots[-1], catalog.archived_index)
+            self._recorded_s = monotonic()
 
     # -- the target ---------------------------------------------------------------------------------------------------
 
-    async def _open_target(self) -> None:
+    async def open_target(self) -> None:
+        """Load the catalog. Raises UsageError unless the target is empty or belongs to this cluster."""
         catalog, store, cluster_id = await self._archive.load(), self._archive.store, self._sources.cluster_id
         if not catalog.cluster_id and not await store.is_empty():
             raise UsageError(f"{store.target} is not empty and holds no backup; name a new or empty target")

@@ -118,18 +118,30 @@ def restore(
     if_empty: Annotated[
         bool, _option("--if-empty", None, "Succeed without doing anything if DIR already holds a node's data.")
     ] = False,
+    shard: Annotated[
+        int | None, _option("--shard", "N", "Restore only this shard, instead of each into DIR/shard-N.", min=0, max=31)
+    ] = None,
+    restore_id: Annotated[
+        str, _option("--restore-id", "TEXT", "With --shard: the same for all shards of this restore, and for no other.")
+    ] = "",
+    alone: Annotated[
+        bool, _option("--alone", None, "With --shard: to replace a lost shard, with `redan ctl shard adopt`.")
+    ] = False,
 ) -> None:
     """Create the data directory of a new cluster from a backup, by default at its latest point in time."""
+    if alone and (shard is None or restore_id):
+        refuse("--alone needs --shard, and takes no --restore-id")
     if to_index is not None and to_time is not None:
         refuse("give --to-index or --to-time, not both")
     name = _parsed("--name", parse_member_name, name)
     from kvservice.backup.catalog import Moment
+    from kvservice.backup.shard_restoring import Choice
     from kvservice.cli.backup_runs import restore_into, run
 
     moment = None if to_index is None else Moment(to_index)
     if to_time is not None:
         moment = Moment(_time("--to-time", to_time), is_time=True)
-    run(target, partial(restore_into, data_dir.expanduser(), name, moment, if_empty))
+    run(target, partial(restore_into, data_dir.expanduser(), name, Choice(moment, shard, alone, restore_id), if_empty))
 
 
 @backups_app.command("list", epilog=examples("redan backups list /backups/orders -o json"))
@@ -153,11 +165,12 @@ def log(
     target: Target,
     first_index: Annotated[int, _option("--from", "INDEX", "First index to print.", min=0)] = 0,
     since: Annotated[str | None, _option("--since", "TIME", "Start printing at this time.")] = None,
+    shard: Annotated[int, _option("--shard", "N", "The shard whose log to print.", min=0)] = 0,
 ) -> None:
     """Print the archived log as `redan log` does, for example to find the index of a bad write."""
     from kvservice.cli.backup_runs import print_log, run
 
-    run(target, partial(print_log, first_index, 0 if since is None else _time("--since", since)))
+    run(target, partial(print_log, shard, first_index, 0 if since is None else _time("--since", since)))
 
 
 @backups_app.command(epilog=examples("redan backups prune /backups/orders --keep 7"))

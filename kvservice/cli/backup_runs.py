@@ -9,19 +9,22 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+import shutil
 import signal
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import typer
 
 from kvservice.backup.archive import Archive
-from kvservice.backup.catalog import Catalog, Moment
+from kvservice.backup.catalog import Catalog
 from kvservice.backup.errors import BackupError, DamageError, UsageError
 from kvservice.backup.report import Report, Unit, size_text
+from kvservice.backup.shard_archive import ShardArchives
+from kvservice.backup.shard_restoring import Choice, Part, newest_archive, parts_of
 from kvservice.backup.store import open_store
 from kvservice.backup.times import format_time
 from kvservice.backup.verifying import verify
@@ -121,12 +124,12 @@ def _discard_output() -> None:
 
 async def back_up(connection: Connection, options: Options, archive: Archive, report: Report) -> None:
     """Take a backup. With --follow, the first signal stops it only after the rest of the log is copied."""
-    from kvservice.backup.source import Sources
-    from kvservice.backup.taking import Backup
+    from kvservice.backup.shard_sources import ShardSources
+    from kvservice.backup.shard_taking import ClusterBackup
 
     await asyncio.to_thread(connection.check)
-    sources = Sources(connection.endpoints, connection.aio_channel, connection.metadata, options.timeout_seconds)
-    backup, cancel = Backup(sources, archive, options, report), _canceller()
+    sources = ShardSources(connection.endpoints, connection.aio_channel, connection.metadata, options.timeout_seconds)
+    backup, cancel = ClusterBackup(sources, archive, options, report), _canceller()
     _on_signals(lambda: backup.stop() or cancel())
     try:
         await backup.run()
@@ -134,72 +137,108 @@ async def back_up(connection: Connection, options: Options, archive: Archive, re
         await sources.close()
 
 
-async def restore_into(
-    path: Path, name: str, moment: Moment | None, if_empty: bool, archive: Archive, report: Report
-) -> None:
-    """Restore a backup, and print the command that starts the node."""
-    from kvservice.backup.restoring import restore
-
+async def restore_into(path: Path, name: str, choice: Choice, if_empty: bool, archive: Archive, report: Report) -> None:
+    """Restore a backup, and print the commands that start the nodes."""
     if if_empty and META in await asyncio.to_thread(occupants, path, RealDisk()):
         report.say(f"{path} holds the data of a node already; nothing was restored")
         return
     await asyncio.to_thread(require_empty, path, RealDisk())
-    catalog = await _load(archive)
+    await _load(archive)
+    parts = await parts_of(archive, choice, path)
+    if not parts:
+        report.say(f"the cluster had no shard {choice.shard} at that moment; nothing was restored")
+    starts: list[str] = []
     try:
-        restored = await restore(archive, moment, path, name, report)
+        for part in parts:
+            starts += [await _restore_part(part, name, report)]
+    except BaseException:
+        # Some shards without the others are of no use, and would keep the command from being repeated.
+        for part in parts[: len(starts)]:
+            await asyncio.to_thread(shutil.rmtree, part.path, ignore_errors=True)
+        raise
+    for start in starts:
+        report.say(f"start it with: {start}")
+    if choice.is_alone:
+        report.say("it serves once `redan ctl shard adopt` has put it in the place of the lost shard")
+
+
+async def _restore_part(part: Part, name: str, report: Report) -> str:
+    """Restore one data directory; return the command that starts its node."""
+    from kvservice.backup.restoring import restore
+
+    try:
+        restored = await restore(part.archive, part.moment, part.path, name, report, part.seed)
     except OSError as error:
-        raise BackupError(f"{error.filename or path}: {error.strerror}") from None
+        raise BackupError(f"{error.filename or part.path}: {error.strerror}") from None
     reached = f"index {restored.last_index} ({format_time(restored.last_stamp_ms)})"
-    report.say(f"restored cluster {catalog.cluster_id} at {reached} as the new cluster {restored.cluster_id}")
-    report.say(f"start it with: redan serve --data-dir {shlex.quote(str(path))} --name {name}")
+    old_id = part.archive.catalog.cluster_id
+    report.say(f"restored cluster {old_id} at {reached} as the new cluster {restored.cluster_id}")
+    of_shard = f" --shard {part.shard} --home PEER_ADDR_OF_SHARD_0" if part.shard else ""
+    return f"redan serve --data-dir {shlex.quote(str(part.path))} --name {name}{of_shard}"
 
 
 async def print_catalog(as_json: bool, archive: Archive, report: Report) -> None:
     """Print the backups in a target."""
-    catalog = await _load(archive)
+    archives, each = await _load_all(archive)
     if as_json:
-        print(printable_json(_document(catalog), indent=2))
+        document = _document(archive.catalog)
+        if archives.history is not None:
+            document["shards"] = [{"shard": number, **_document(one.catalog)} for number, one in each[1:]]
+            document["restorable_on_all_shards"] = _latest(archives)
+        print(printable_json(document, indent=2))
     else:
-        report.say(f"cluster {catalog.cluster_id}")
-        rows = [
-            (str(one.index), format_time(one.stamp_ms), f"{one.keys:,}", size_text(one.size_bytes))
-            for one in catalog.snapshots
-        ]
-        print(table(("SNAPSHOT", "TIME", "KEYS", "SIZE"), rows))
-        _summarize(catalog, report)
-    _require_intact(archive, catalog.problems(), report)
+        for number, one in each:
+            report.say(f"{f'shard {number}, ' * (len(each) > 1)}cluster {one.catalog.cluster_id}")
+            rows = [
+                (str(it.index), format_time(it.stamp_ms), f"{it.keys:,}", size_text(it.size_bytes))
+                for it in one.catalog.snapshots
+            ]
+            print(table(("SNAPSHOT", "TIME", "KEYS", "SIZE"), rows))
+            _summarize(one.catalog, report)
+        _summarize_shards(archives, report)
+    problems = [_of_shard(number, text) for number, one in each for text in one.catalog.problems()]
+    _require_intact(archive, problems, report)
 
 
 async def verify_all(archive: Archive, report: Report) -> None:
     """Check every file."""
-    catalog = await _load(archive)
-    problems = await verify(archive, report)
-    _summarize(catalog, report)
+    archives, each = await _load_all(archive)
+    problems: list[str] = []
+    for number, one in each:
+        problems += [_of_shard(number, text) for text in await verify(one, report)]
+        if len(each) > 1:
+            report.say(f"shard {number}")
+        _summarize(one.catalog, report)
+    _summarize_shards(archives, report)
     _require_intact(archive, problems, report)
-    if not catalog.snapshots:
+    if not archive.catalog.snapshots or (len(each) > 1 and _latest(archives) is None):
         raise BackupError(f"{archive.store.target} holds no finished backup")
     report.say("all checksums match")
 
 
 async def prune_to(keep: int, archive: Archive, report: Report) -> None:
     """Remove old backups, but only if the snapshots that remain are intact."""
-    for snapshot in (await _load(archive)).snapshots[-keep:]:
-        try:
-            async for _part in archive.read_snapshot(snapshot):
-                pass
-        except DamageError as error:
-            raise DamageError(f"{error}; nothing was removed") from None
-    for snapshot in await archive.prune(keep):
+    archives, each = await _load_all(archive)
+    for _number, one in each:
+        for snapshot in one.catalog.snapshots[-keep:]:
+            try:
+                async for _part in one.read_snapshot(snapshot):
+                    pass
+            except DamageError as error:
+                raise DamageError(f"{error}; nothing was removed") from None
+    for snapshot in await (archives if len(each) > 1 else archive).prune(keep):
         report.say(f"removed the snapshot of index {snapshot.index}")
     _summarize(archive.catalog, report)
+    _summarize_shards(archives, report)
 
 
-async def print_log(first_index: int, since_ms: int, archive: Archive, report: Report) -> None:
+async def print_log(shard: int, first_index: int, since_ms: int, archive: Archive, report: Report) -> None:
     """Print archived entries."""
     from kvservice.cli.inspect import text_lines
     from replication.storage import ENTRY_KIND_NAMES
 
-    catalog = await _load(archive)
+    archive = newest_archive((await _load_all(archive))[0], shard, None)
+    catalog = archive.catalog
     files = [file for file in catalog.log if file.last_index >= first_index and file.last_stamp_ms >= since_ms]
     for gap in catalog.gaps:
         report.warn(f"gap: {gap} were never archived")
@@ -215,6 +254,32 @@ async def _load(archive: Archive) -> Catalog:
     if not catalog.cluster_id and not catalog.damage:
         raise UsageError(f"{archive.store.target} holds no backup; name the target that `redan backup` was given")
     return catalog
+
+
+async def _load_all(root: Archive) -> tuple[ShardArchives, list[tuple[int, Archive]]]:
+    """Load a target; return also the number and the archive of each shard that has files in it."""
+    await _load(root)
+    archives = ShardArchives(root)
+    others = (await archives.load_others()).items()
+    return archives, [(0, root), *((shard[0], one) for shard, one in others)]
+
+
+def _of_shard(number: int, text: str) -> str:
+    return f"shard {number}: {text}" if number else text
+
+
+def _latest(archives: ShardArchives) -> str | None:
+    """Return the latest moment that can be restored on all shards."""
+    with suppress(UsageError):
+        archives.check(archives.latest_ms())
+        return format_time(archives.latest_ms())
+    return None
+
+
+def _summarize_shards(archives: ShardArchives, report: Report) -> None:
+    if archives.history is not None:
+        latest = _latest(archives)
+        report.say(f"restorable on all shards: {'not the latest moment' if latest is None else 'up to ' + latest}")
 
 
 def _summarize(catalog: Catalog, report: Report) -> None:

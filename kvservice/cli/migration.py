@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -24,6 +25,7 @@ from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.written_text import bare
 
 if TYPE_CHECKING:
+    from kvservice.backup.shard_sources import ShardSources
     from kvservice.migration.display import Display
     from kvservice.migration.target import Target
 
@@ -57,14 +59,15 @@ def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:
 @connects
 def import_(
     connection: Connection,
-    source: Annotated[
-        str,
+    sources: Annotated[
+        list[str] | None,
         typer.Argument(
             metavar="SOURCE",
-            help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL.",
+            help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL. "
+            "Or several RDB files, such as those of a Redis Cluster's primaries.",
             show_default=False,
         ),
-    ] = "",
+    ] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite existing keys and libraries.")] = False,
     flush: Annotated[bool, typer.Option("--flush", help="First remove ALL keys and libraries of the cluster.")] = False,
     release: Annotated[
@@ -91,10 +94,14 @@ def import_(
 
     Keys that cannot be imported are listed, and the exit code is then 4.
     """
+    source, *more = sources or [""]
+    if more and any("://" in each for each in (source, *more)):
+        refuse("a server is the only SOURCE of its import; only RDB files can be imported together")
     if bool(source) == release or (release and (flush or replace)):
         refuse("name a SOURCE, such as dump.rdb or redis://HOST:PORT; or give --release-deadlines alone")
     from kvservice.migration.importer import Importer
     from kvservice.migration.loader import release_deadlines
+    from kvservice.migration.shard_targets import read_layout
     from kvservice.migration.source import source_of
 
     server = None
@@ -108,13 +115,17 @@ def import_(
         refuse("SOURCE is not a file; write a server as redis://HOST:PORT")
     elif any((no_follow, password_file, cacert, cert, key)):
         refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
-    with _running(connection) as display, _target(connection, timeout) as target:
+    with _running(connection) as display, _target(connection, timeout, connection.endpoints) as target:
         if release:
             release_deadlines(target)
             display.say("all keys have their real deadlines")
             return
-        importer = Importer(target, display, replaces=replace, flushes=flush)
-        refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(Path(source))
+        importer = Importer(
+            target, display, replace, flush, partial(read_layout, partial(_sources, connection, timeout)),
+            partial(_target, connection, timeout),
+        )  # fmt: skip
+        paths = [Path(each) for each in (source, *more)]
+        refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)
     if refused:
         raise typer.Exit(EXIT_PARTIAL)
 
@@ -165,26 +176,29 @@ def export(
         refuse(f"{path} exists; --force overwrites it")
     if not (os.path.isdir(path.parent) and os.access(path.parent, os.W_OK)):
         refuse(f"{path.parent} is not a directory that you may write to")
-    from kvservice.backup.source import Sources
     from kvservice.migration import exporter
     from kvservice.migration.rdb_writer import Format
 
     chosen = Format.AOF if aof else Format.RDB if server is None else Format[server.name]
-    sources = Sources(connection.endpoints, connection.aio_channel, connection.metadata, timeout)
+    opening = partial(_sources, connection, timeout), partial(_target, connection, timeout)
     with _running(connection) as display:
-        listed = exporter.export(sources, path, chosen, display)
+        listed = exporter.export(*opening, path, chosen, display)
     if listed:
         raise typer.Exit(EXIT_PARTIAL)
 
 
-def _target(connection: Connection, timeout: float) -> Target:
+def _sources(connection: Connection, timeout: float) -> ShardSources:
+    from kvservice.backup.shard_sources import ShardSources
+
+    return ShardSources(connection.endpoints, connection.aio_channel, connection.metadata, timeout)
+
+
+def _target(connection: Connection, timeout: float, endpoints: Sequence[str]) -> Target:
     from kvservice.migration.target import Target
     from redan_client import Settings
 
     settings = Settings(timeout=timeout, attempt_timeout=ATTEMPT_SECONDS)
-    return Target(
-        connection.endpoints, user=connection.user, password=connection.password, tls=connection.tls, settings=settings
-    )
+    return Target(endpoints, user=connection.user, password=connection.password, tls=connection.tls, settings=settings)
 
 
 @contextmanager

@@ -20,6 +20,7 @@ from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, OutputFormat, Timeout, attempt, table
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
 
 app = typer.Typer(
@@ -157,6 +158,9 @@ def stop(
 ) -> None:
     """End the current plan, and leave every slot where it is now."""
     _carry_out(connection, output, timeout, no_wait, stop={})
+
+
+app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
 
 
 def _range_of(text: str) -> dict[str, int]:

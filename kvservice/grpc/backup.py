@@ -1,8 +1,8 @@
 """The gRPC backup service: streams this node's snapshots and committed log to `redan backup`.
 
-Guarantees: only an unrestricted user is served, and a stream ends when its user loses a permission. Only committed
-entries are sent. Files are read in threads, as fast as the client receives them. A snapshot is verified before it is
-sent.
+Guarantees: only an unrestricted user is served, except by ReadShards, and a stream ends when its user loses a
+permission. Only committed entries are sent. Files are read in threads, as fast as the client receives them. A snapshot
+is verified before it is sent.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
 Reference: redan/backup/v1/backup.proto.
 """
@@ -13,6 +13,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, Iterator
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -20,13 +21,17 @@ import aiofiles
 import google_crc32c
 
 from kvservice.commands.internal.backups import BEGIN, RECORD
+from kvservice.commands.internal.shard_copies import ADOPT
 from kvservice.errors import Loading, NoPermission, RequestError
 from kvservice.grpc.backend import Backend
+from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.status import InvalidField
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.tables.shards import ShardTable
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.snapshot import SnapshotReader, list_snapshots, snapshot_path
@@ -64,11 +69,42 @@ class BackupService:
     ) -> backup_pb2.BeginBackupResponse:
         """Wait until this node has every acknowledged write."""
         self._authorize(context)
-        index = await self._write(context, [BEGIN])
-        assert isinstance(index, int)
-        while self._readable_index() < index:  # noqa: ASYNC110 - the Raft core has no event for this
-            await asyncio.sleep(POLL_SECONDS)
+        index = await self._apply(context, [BEGIN])
         return backup_pb2.BeginBackupResponse(index=index, header=self._backend.header())
+
+    async def read_shards(
+        self, request: backup_pb2.ReadShardsRequest, context: CallContext
+    ) -> backup_pb2.ReadShardsResponse:
+        """Return the plan and the addresses of the shards."""
+        self._node()
+        table, shard_map = self._replica.machine.tables.of(ShardTable), self._replica.this_node.shard_map
+        if table.plan is None and self._backend.config.shard != HOME:
+            raise Loading
+        response = backup_pb2.ReadShardsResponse(shard=table.number, header=self._backend.header())
+        if table.plan is None:
+            return response
+        has_tls = self._backend.config.grpc_tls_addr is not None and is_tls(context)
+        response.plan = table.plan.encode()
+        for shard in table.plan.shards:
+            report = shard_map.report_of(shard.number)
+            members = report.members if report is not None and report.cluster_id == shard.cluster_id else ()
+            addresses = filter(None, [it.grpc_tls_address if has_tls else it.grpc_address for it in members])
+            response.shards.add(cluster_id=shard.cluster_id, grpc_addresses=addresses)
+        if request.with_slots:
+            response.slots.extend(_slot_ranges(table))
+        return response
+
+    async def adopt_plan(
+        self, request: backup_pb2.AdoptPlanRequest, context: CallContext
+    ) -> backup_pb2.AdoptPlanResponse:
+        """Replace the plan."""
+        self._authorize(context)
+        try:
+            plan = [b"%d" % request.version, Plan.decode(request.plan).encode()] if request.plan else []
+        except ValueError:
+            raise InvalidField("plan", "is not a plan") from None
+        await self._apply(context, [ADOPT, *plan])
+        return backup_pb2.AdoptPlanResponse(header=self._backend.header())
 
     async def record_backup(
         self, request: backup_pb2.RecordBackupRequest, context: CallContext
@@ -153,6 +189,14 @@ class BackupService:
             raise reply.cause
         return reply
 
+    async def _apply(self, context: CallContext, args: Args) -> int:
+        """Run a command that answers its index, and wait until this node has applied it."""
+        index = await self._write(context, args)
+        assert isinstance(index, int)
+        while self._readable_index() < index:  # noqa: ASYNC110 - the Raft core has no event for this
+            await asyncio.sleep(POLL_SECONDS)
+        return index
+
     async def _read(self, first_index: int, last_index: int) -> list[Entry]:
         results: asyncio.Queue[list[Entry] | StorageError] = asyncio.Queue(1)
         self._node().reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
@@ -183,6 +227,16 @@ class BackupService:
         this_node.save().then(replies.put_nowait)
         if isinstance(reply := await replies.get(), ErrorReply):
             raise reply.cause
+
+
+def _slot_ranges(table: ShardTable) -> Iterator[backup_pb2.SlotRange]:
+    outbox, first = set(table.outbox.slots if table.outbox else ()), 0
+    states = [(epoch, table.owns(slot), slot in outbox) for slot, epoch in enumerate(table.epochs)]
+    for (epoch, is_owned, is_sent), run in groupby(states):
+        end = first + len(list(run))
+        if epoch:
+            yield backup_pb2.SlotRange(first=first, last=end - 1, epoch=epoch, owned=is_owned, in_outbox=is_sent)
+        first = end
 
 
 def _describe(path: Path) -> backup_pb2.SnapshotFile:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE
+from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc.backend import Backend
@@ -23,10 +24,13 @@ from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, CommandSpec
+from kvservice.state_machine.tables.shards import ShardTable
 from redan.migration.v1 import migration_pb2 as pb
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 
+HOLDER_CHARACTERS_MAX: Final = 64
+HOLD_SECONDS_MAX: Final = 3600
 MOVING: Final = frozenset({b"COPY", b"MOVE", b"RENAMENX"})
 """These answer 0 and no error if their key is missing. Redis propagates them only if they succeeded."""
 MODULE_KEYS: Final = dict.fromkeys((b"JSON.MSET", b"TS.MADD"), slice(1, None, 3))
@@ -41,12 +45,13 @@ def migration_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
         "ImportPiece": service.import_piece,
         "Replay": service.replay,
         "ReleaseDeadlines": service.release_deadlines,
+        "HoldPlan": service.hold_plan,
     }
     return {name: partial(unary, gate, call=call) for name, call in calls.items()}
 
 
 class MigrationService:
-    """ImportKeys, ImportPiece, Replay and ReleaseDeadlines."""
+    """Implements redan.migration.v1.MigrationService."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -55,8 +60,22 @@ class MigrationService:
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
         expired, refusals = await self._store(request, context, KEYS, 0, request.records)
-        level = self._backend.replica.machine.level
-        return pb.ImportKeysResponse(expired=expired, refusals=refusals, feature_level=level)
+        machine = self._backend.replica.machine
+        has_shards = machine.tables.of(ShardTable).plan is not None
+        return pb.ImportKeysResponse(
+            expired=expired, refusals=refusals, feature_level=machine.level, has_shards=has_shards
+        )
+
+    async def hold_plan(self, request: pb.HoldPlanRequest, context: CallContext) -> pb.HoldPlanResponse:
+        """REDAN.SHARD.HOLD."""
+        if not 0 < len(request.holder) <= HOLDER_CHARACTERS_MAX:
+            raise InvalidField("holder", f"must have 1 to {HOLDER_CHARACTERS_MAX} characters")
+        if request.seconds > HOLD_SECONDS_MAX:
+            raise InvalidField("seconds", f"is {request.seconds}, allowed are 0..{HOLD_SECONDS_MAX}")
+        args = [HOLD_PLAN, b"%d" % request.goal_version, request.holder.encode(), b"%d" % (request.seconds * 1000)]
+        if isinstance(reply := await self._backend.one(context, 0, args), ErrorReply):
+            raise reply.cause
+        return pb.HoldPlanResponse()
 
     async def import_piece(self, request: pb.ImportPieceRequest, context: CallContext) -> pb.ImportPieceResponse:
         """REDAN.IMPORT.PIECE."""

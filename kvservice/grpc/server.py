@@ -365,6 +365,8 @@ def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
         "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
         "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
         "RecordBackup": lambda method: unary(gate, method, service.record_backup),
+        "ReadShards": lambda method: unary(gate, method, service.read_shards),
+        "AdoptPlan": lambda method: unary(gate, method, service.adopt_plan),
     }
 
 

@@ -1,7 +1,8 @@
 """`redan export`: asks a node for a new snapshot and converts it to an RDB or append-only file as it arrives.
 
 Guarantees: the file is a point-in-time copy with every write acknowledged before the export began. It gets its final
-name only when it is complete and synced, and only its owner can read it.
+name only when it is complete and synced, and only its owner can read it. Shards are read one after the other, each at a
+moment of its own, while no slot moves.
 Leaves to the caller: retrying if the node fails.
 """
 
@@ -9,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, aclosing
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -21,12 +22,17 @@ from typing import Final
 import aiofiles
 import zstandard
 
-from kvservice.backup.errors import BackupError
-from kvservice.backup.source import Source, Sources
+from kvservice.backup.errors import BackupError, MixedEndpointsError
+from kvservice.backup.shard_sources import ShardSources, plan_of
+from kvservice.backup.source import Source
+from kvservice.commands.internal.shard_copies import MOVING
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_writer import Format, RdbWriter
+from kvservice.migration.shard_targets import Layout, holding, layout_of
+from kvservice.migration.target import Target
 from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
+from kvservice.state_machine.shard_plan import HOME
 from persistence.snapshot_copy import SnapshotParser
 from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD
 
@@ -37,13 +43,23 @@ LOADED_BY: Final = {
 }
 
 
-def export(sources: Sources, path: Path, chosen: Format, display: Display) -> int:
-    """Write all keys and libraries to a file; return how many keys were listed. Raise MigrationError, OSError."""
+def export(
+    open_sources: Callable[[], ShardSources],
+    open_target: Callable[[Sequence[str]], Target],
+    path: Path,
+    chosen: Format,
+    display: Display,
+) -> int:
+    """Write keys and libraries to a file; return how many were listed. Raise MigrationError, RedanError, OSError."""
     handle, name = mkstemp(prefix=".redan-export-", dir=path.parent)
     try:
-        with TemporaryFile(dir=path.parent) as commands, open(name, "r+b") as file:
+        with TemporaryFile(dir=path.parent) as commands, open(name, "r+b") as file, ExitStack() as hold:
+
+            def hold_plan(layout: Layout) -> None:
+                hold.enter_context(holding(hold.enter_context(open_target(layout.endpoints[HOME])), layout.plan))
+
             begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=display.refusal)
-            writer = asyncio.run(_write(sources, name, begin, display))
+            writer = asyncio.run(_write(open_sources(), hold_plan, name, begin, display))
             file.write(writer.header)
             file.seek(0, os.SEEK_END)
             commands.seek(0)
@@ -62,14 +78,45 @@ def export(sources: Sources, path: Path, chosen: Format, display: Display) -> in
     return writer.reported
 
 
-async def _write(sources: Sources, name: str, begin: Callable[[int], RdbWriter], display: Display) -> RdbWriter:
+async def _write(
+    sources: ShardSources,
+    hold_plan: Callable[[Layout], None],
+    name: str,
+    begin: Callable[[int], RdbWriter],
+    display: Display,
+) -> RdbWriter:
     try:
-        source = (await sources.find(with_members=False))[0]
-        await source.begin()
+        nodes = await _nodes(sources, hold_plan)
+        writer: RdbWriter | None = None
         async with aiofiles.open(name, "wb") as file:
-            return await _convert(source, file.write, begin, display)
+            for source in nodes:
+                await source.begin()
+                writer = await _convert(source, file.write, begin if writer is None else writer.continued, display)
+            assert writer is not None
+            await file.write(writer.finish())
+        # An unprepared cluster has no hold.
+        if len(nodes) == 1 and (plan := plan_of(await nodes[0].shards())) and plan.goal.strip(bytes((HOME,))):
+            raise MigrationError(MOVING)
+        return writer
     finally:
         await sources.close()
+
+
+async def _nodes(sources: ShardSources, hold_plan: Callable[[Layout], None]) -> list[Source]:
+    """Return one node of each shard, those of shard 0 first."""
+    with suppress(MixedEndpointsError):
+        source = (await sources.given.find(with_members=False))[0]
+        if not (await source.shards()).plan:
+            return [source]
+    if (layout := await layout_of(sources)) is None:
+        raise MigrationError(MOVING)
+    await asyncio.to_thread(hold_plan, layout)
+    nodes = [sources.source_at(endpoints[0]) for _number, endpoints in sorted(layout.endpoints.items())]
+    for source in nodes:
+        await source.refresh()
+        if source.status.cluster_id not in [shard.cluster_id for shard in layout.plan.shards]:
+            raise MigrationError(f"{source.endpoint}: a node of another cluster answers there now")
+    return nodes
 
 
 async def _convert(
@@ -83,7 +130,7 @@ async def _convert(
                     display.status(f"taking a snapshot: {item:,} keys")
                 elif not isinstance(item, bytes):
                     writer = begin(item.stamp_ms)
-                    await write(writer.header)
+                    await write(writer.start())
                     advance = stack.enter_context(display.bar("exporting", item.size_bytes))
                 else:
                     try:
@@ -96,5 +143,4 @@ async def _convert(
                     advance(len(item))
     if not parser.is_finished:
         raise MigrationError(f"{source.endpoint}: its snapshot is incomplete")
-    await write(writer.finish())
     return writer

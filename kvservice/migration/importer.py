@@ -10,23 +10,34 @@ import fails, provided the cluster responds.
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from ssl import SSLError
 from tempfile import TemporaryFile
 from time import monotonic
+from typing import Final
 
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.loader import Loader, release_deadlines
+from kvservice.migration.rdb_reader import Library
 from kvservice.migration.replica import Replica
+from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.source import Source
 from kvservice.migration.target import Target
+from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError
+
+NO_REPLAY: Final = (
+    "the cluster is prepared for shards, where a replayed command could span slots; import an RDB file or pass "
+    "--no-follow, or import before `redan ctl shard prepare`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,35 +48,46 @@ class Importer:
     display: Display
     replaces: bool
     flushes: bool
+    read_layout: Callable[[], Layout | None]
+    open_target: Callable[[Sequence[str]], Target]
 
-    def from_files(self, path: Path) -> int:
-        """Import an RDB file, an append-only file, or the files of a manifest. Raise OSError too."""
+    def from_files(self, paths: Sequence[Path]) -> int:
+        """Import RDB files, or one append-only file or manifest. Raise OSError too."""
         with ExitStack() as stack:
-            files = Files(path, stack)
-            with self.display.bar("checking", files.size_bytes) as advance:
-                replays = list in set(map(type, files.read(advance)))
-            self._check_cluster(replays=replays)
-            with self._loading(replays=replays) as loader, self.display.bar("importing", files.size_bytes) as advance:
-                for part in files.read(advance):
+            sources = [Files(path, stack) for path in paths]
+            size_bytes = sum(files.size_bytes for files in sources)
+            with self.display.bar("checking", size_bytes) as advance:
+                replays = list in {type(part) for files in sources for part in files.read(advance)}
+            if replays and len(sources) > 1:
+                raise MigrationError("commands are replayed from one source only; import the RDB file of each primary")
+            layout = self._check_cluster(replays=replays)
+            with self._loading(layout, replays=replays) as loader, self.display.bar("importing", size_bytes) as advance:
+                libraries: set[Library] = set()
+                for part in chain.from_iterable(files.read(advance) for files in sources):
+                    if isinstance(part, Library):
+                        if part in libraries:
+                            continue  # every primary of a Redis Cluster has the same ones
+                        libraries.add(part)
                     loader.add(part)
                 loader.flush()
         return loader.refused
 
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
-        self._check_cluster(replays=follows)
+        layout = self._check_cluster(replays=follows)
         with _naming(source), closing(Replica(source, self.display)) as replica, ExitStack() as stack:
             replica.begin()
             if self.flushes and any(self._content()):
                 parts = replica.checked_snapshot(stack.enter_context(TemporaryFile(prefix="redan-import-")))
             else:
                 parts = replica.snapshot("copying")
-            with self._loading(replays=follows) as loader:
+            with self._loading(layout, replays=follows) as loader:
                 for part in parts:
                     loader.add(part)
                 loader.flush()
                 stack.close()
                 if follows:
+                    assert isinstance(loader, Loader)
                     _switch_on_signal(replica)
                     replica.follow(loader)
         if follows and loader.refused:
@@ -74,13 +96,18 @@ class Importer:
             self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
         return loader.refused
 
-    def _check_cluster(self, *, replays: bool) -> None:
+    def _check_cluster(self, *, replays: bool) -> Layout | None:
+        """Return the layout if the cluster has shards."""
         # An empty batch reveals a missing permission or an outdated member before --flush removes anything.
         try:
-            self.target.call("ImportKeys", pb.ImportKeysRequest())
+            has_shards = self.target.call("ImportKeys", pb.ImportKeysRequest()).has_shards
         except RedanError as error:
             if not (self.flushes and error.reason == "OUT_OF_MEMORY"):
                 raise
+            has_shards = True  # it may have some
+        layout = self.read_layout() if has_shards else None
+        if replays and layout is not None:
+            raise MigrationError(NO_REPLAY)
         if replays and not self.flushes:
             keys, libraries = self._content()
             if keys or libraries:
@@ -88,20 +115,26 @@ class Importer:
                     f"the cluster is not empty (keys: {keys:,}, libraries: {libraries}), and replayed commands could "
                     "change or remove what it has; --flush empties it first"
                 )
+        return layout
 
     def _content(self) -> tuple[int, int]:
         """Return how many keys and libraries the cluster has."""
         return sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
 
     @contextmanager
-    def _loading(self, *, replays: bool) -> Iterator[Loader]:
+    def _loading(self, layout: Layout | None, *, replays: bool) -> Iterator[Loader | ShardLoader]:
         started_s = monotonic()
-        if self.flushes:
-            self.target.execute("FLUSHALL")
-            self.target.execute("FUNCTION", "FLUSH")
-        loader = Loader(self.target, self.display.refusal, replaces=self.replaces, holds_deadlines=replays)
+        with ExitStack() as preparing:
+            targets = {} if layout is None else self._hold(layout, preparing)
+            for target in (targets.values() or [self.target]) if self.flushes else ():
+                target.execute("FLUSHALL")
+                target.execute("FUNCTION", "FLUSH")
+            load = partial(Loader, report=self.display.refusal, replaces=self.replaces, holds_deadlines=replays)
+            loaders = {number: load(target) for number, target in targets.items()}
+            loader = load(self.target) if layout is None else ShardLoader(loaders, layout.plan.goal)
+            stack = preparing.pop_all()
         try:
-            with closing(loader):
+            with stack, closing(loader):
                 yield loader
         except BaseException:
             self.display.say(f"the import is incomplete; repeat it with {'--flush' if replays else '--replace'}")
@@ -115,6 +148,12 @@ class Importer:
             f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
             f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {loader.refused:,}"
         )
+
+    def _hold(self, layout: Layout, stack: ExitStack) -> dict[int, Target]:
+        """Keep the slots where they are until ``stack`` closes; return a client for each shard."""
+        targets = {number: stack.enter_context(self.open_target(nodes)) for number, nodes in layout.endpoints.items()}
+        stack.enter_context(holding(targets[HOME], layout.plan))
+        return targets
 
     def _release(self) -> None:
         self.display.status("releasing deadlines")

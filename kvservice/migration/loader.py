@@ -212,6 +212,8 @@ class Loader:
 def _reason_of(error: RedanError) -> str:
     """Return the message of an error that is caused by the data sent. Re-raise any other error."""
     is_too_long = error.code == "RESOURCE_EXHAUSTED" and error.reason in ("", "MESSAGE_TOO_LONG")
+    if error.reason == errors.PlanRefused.reason:
+        raise error
     if not (is_too_long or (isinstance(error, RequestError) and error.code == "INVALID_ARGUMENT")):
         raise error
     return str(error)

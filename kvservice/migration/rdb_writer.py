@@ -76,6 +76,7 @@ class RdbWriter:
         self.version = REDIS_7_0
         self._checksum = self._size_bytes = 0
         """Of what follows the header."""
+        self._is_first = True
         self._database: int | None = None
         self._last: tuple[int, bytes, int | None, Any] | None = None
         """(database, key, expiry time, value) of the last key, held back because more pieces of it may follow."""
@@ -86,6 +87,17 @@ class RdbWriter:
     def header(self) -> bytes:
         """The first bytes of the file, which always have the same length."""
         return (b"VALKEY%03d" if self.version == VALKEY_9 else b"REDIS%04d") % self.version
+
+    def start(self) -> bytes:
+        """Return the bytes that precede a snapshot's: the header, if it is the first."""
+        return self.header if self._is_first else b""
+
+    def continued(self, stamp_ms: int) -> RdbWriter:
+        """Go on with the snapshot of another shard, which has the same libraries."""
+        if self._last is not None:
+            self._write_key(*self._last)
+        self._last, self._is_first, self.stamp_ms = None, False, stamp_ms
+        return self
 
     def convert(self, chunk: bytes) -> bytes:
         """Take the next chunk; return the next bytes of the file."""
@@ -103,7 +115,7 @@ class RdbWriter:
                     self._write_key(*self._last)
                 self._last = database, key, expiry_ms, value
         for code, record in records:
-            if code == TABLE_FORMATS[Libraries].code:
+            if code == TABLE_FORMATS[Libraries].code and self._is_first:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1
                 if self._format is not Format.VALKEY and VALKEY_LIBRARY.search(record[0]):

@@ -66,6 +66,8 @@ class Plan(msgspec.Struct, frozen=True):
     """The version at which the goal or the set of active shards last changed."""
     is_done: bool
     """Whether every shard has reported that it owns exactly its part of the goal, and has an empty outbox."""
+    holds: tuple[tuple[str, int], ...] = ()
+    """The imports and exports that keep the goal as it is, each with the time at which its hold lapses."""
 
     def shard(self, number: int) -> Shard | None:
         """Return the shard with a number."""

@@ -12,6 +12,7 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from heapq import nsmallest
 from typing import Any, Final
 
@@ -27,10 +28,10 @@ from kvservice.commands.internal.held_deadlines import (
     release_fields,
     with_held_fields,
 )
-from kvservice.errors import RequestError
+from kvservice.errors import PlanRefused, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs
@@ -43,6 +44,7 @@ from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
 from replication.feature_level import CORRECTED_LEVEL
@@ -144,6 +146,7 @@ def import_keys(ctx: Context, args: Args) -> Reply:
         strings, others = keys_in(args[4], KEYS_MAX, run.key_bytes_max, run.value_bytes_max)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
+    _check_owned(ctx, (key for keys in (strings, others) for _expiry_ms, key, _value in keys))
     if ctx.tables.level < CORRECTED_LEVEL and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
         raise RequestError(BAD_FORMAT)
     storing = _storing(ctx, run)
@@ -154,6 +157,13 @@ def import_keys(ctx: Context, args: Args) -> Reply:
             for key in keys:
                 add(*key)
     return run.reply
+
+
+def _check_owned(ctx: Context, keys: Iterable[bytes]) -> None:
+    """Raise PlanRefused for a key of another shard. These commands span slots, so the usual check skips them."""
+    owned = ctx.tables.of(ShardTable).owned
+    if owned is not None and not all(owned[slot_of(key)] for key in keys):
+        raise PlanRefused("a key belongs to another shard; run the import again once no slots are moving")
 
 
 def _storing(ctx: Context, run: _Import) -> Any | None:
@@ -177,6 +187,7 @@ def import_piece(ctx: Context, args: Args) -> Reply:
         wanted = _class_of(kind)
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
+    _check_owned(ctx, [key])
     if kind in NEWER_TYPES and ctx.tables.level < CORRECTED_LEVEL:
         raise RequestError(BAD_FORMAT)
     if run.flags & FIRST:

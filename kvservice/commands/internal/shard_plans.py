@@ -114,6 +114,8 @@ def _goal(context: Context, args: Args) -> Reply:
         raise PlanRefused(f"slot {HOME_SLOT} holds the keys of leases, and stays on shard {HOME}")
     if goal == plan.goal and active == set(plan.active):
         return plan.goal_version
+    if any(until_ms > context.clock.stamp_ms for _holder, until_ms in plan.holds):
+        raise PlanRefused("an import or export is running; wait until it ends, or for a minute if it was killed")
     shards = tuple(replace(shard, state=_state_for(shard, active)) for shard in plan.shards)
     return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
 

@@ -130,6 +130,12 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("CompareMembers", "limit"): [(1001, "limit")],
     ("RepairMembers", "trusted"): [("", "trusted"), ("a b", "trusted")],
     ("PrepareShards", "undo"): [],
+    ("ReadShards", "with_slots"): [],
+    ("AdoptPlan", "version"): [],
+    ("AdoptPlan", "plan"): [(b"rubbish", "plan")],
+    ("HoldPlan", "goal_version"): [],
+    ("HoldPlan", "holder"): [("", "holder"), ("a" * 65, "holder")],
+    ("HoldPlan", "seconds"): [(3601, "seconds")],
     **{("PlanShards", name): [] for name in ("add", "remove", "rebalance", "move", "stop", "dry_run", "allow_pause")},
     ("AddMember", "name"): [("", "name"), ("a b", "name")],
     ("AddMember", "peer_address"): [("", "peer_address"), ("host:99999", "peer_address")],
@@ -199,6 +205,7 @@ NEEDED: Final = {
     "request_id": "Replay",
     "target": "RecordBackup",
     "change": "PlanShards",
+    "holder": "HoldPlan",
 }
 """What a request without any field is refused for; the other calls take it, as an empty key is a key like others."""
 

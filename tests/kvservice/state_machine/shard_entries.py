@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from kvservice.commands.internal.feature_level import raising
+from kvservice.commands.internal.shard_copies import ADOPT, HOLD, RESTORED
 from kvservice.commands.internal.shard_moves import ASK, FORGET, GIVE, PART
 from kvservice.commands.internal.shard_plans import COPY, DONE, GOAL, PREPARE, REGISTER, UNPREPARE
 from kvservice.keyspace.slots import SLOTS, slot_of
@@ -52,7 +53,8 @@ class ShardEntries:
         ours, theirs = (self._machines[each].tables.of(ShardTable) for each in (number, 1 - number))
         if number == 0 and ours.plan is None:
             prepare = encoded(PREPARE, "id0", "host:0")
-            return [prepare, [UNPREPARE], prepare, encoded(REGISTER, 1, "id1", "host:1")]
+            copies = [[RESTORED, b"seed"], [ADOPT]]
+            return [prepare, *copies, [UNPREPARE], prepare, encoded(REGISTER, 1, "id1", "host:1")]
         if ours.plan is None:
             return [] if theirs.plan is None else [encoded(COPY, 1, theirs.plan.encode())]
         planning = encoded(COPY, 1, theirs.plan.encode()) if number else self._planning(ours, theirs)
@@ -61,6 +63,8 @@ class ShardEntries:
 
     def _planning(self, ours, theirs):
         plan = ours.plan
+        if plan.is_done and self.chance.random() < 0.3:
+            return encoded(HOLD, plan.goal_version, "import", self.pick([0, 50]))
         if plan.is_done:
             goal = bytearray(SLOTS)
             for slot in MOVING:

@@ -107,3 +107,59 @@ class RecordBackupResponse(_message.Message):
     HEADER_FIELD_NUMBER: _ClassVar[int]
     header: _kv_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
+class ReadShardsRequest(_message.Message):
+    __slots__ = ("with_slots",)
+    WITH_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    with_slots: bool
+    def __init__(self, with_slots: _Optional[bool] = ...) -> None: ...
+
+class ShardNodes(_message.Message):
+    __slots__ = ("cluster_id", "grpc_addresses")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    GRPC_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    grpc_addresses: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., grpc_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SlotRange(_message.Message):
+    __slots__ = ("first", "last", "epoch", "owned", "in_outbox")
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    OWNED_FIELD_NUMBER: _ClassVar[int]
+    IN_OUTBOX_FIELD_NUMBER: _ClassVar[int]
+    first: int
+    last: int
+    epoch: int
+    owned: bool
+    in_outbox: bool
+    def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ..., epoch: _Optional[int] = ..., owned: _Optional[bool] = ..., in_outbox: _Optional[bool] = ...) -> None: ...
+
+class ReadShardsResponse(_message.Message):
+    __slots__ = ("shard", "plan", "shards", "slots", "header")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    plan: bytes
+    shards: _containers.RepeatedCompositeFieldContainer[ShardNodes]
+    slots: _containers.RepeatedCompositeFieldContainer[SlotRange]
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, shard: _Optional[int] = ..., plan: _Optional[bytes] = ..., shards: _Optional[_Iterable[_Union[ShardNodes, _Mapping]]] = ..., slots: _Optional[_Iterable[_Union[SlotRange, _Mapping]]] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
+class AdoptPlanRequest(_message.Message):
+    __slots__ = ("version", "plan")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    plan: bytes
+    def __init__(self, version: _Optional[int] = ..., plan: _Optional[bytes] = ...) -> None: ...
+
+class AdoptPlanResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...

@@ -32,14 +32,16 @@ class ImportKeysRequest(_message.Message):
     def __init__(self, database: _Optional[int] = ..., records: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class ImportKeysResponse(_message.Message):
-    __slots__ = ("refusals", "expired", "feature_level")
+    __slots__ = ("refusals", "expired", "feature_level", "has_shards")
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     refusals: _containers.RepeatedCompositeFieldContainer[Refusal]
     expired: int
     feature_level: int
-    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    has_shards: bool
+    def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ..., feature_level: _Optional[int] = ..., has_shards: _Optional[bool] = ...) -> None: ...
 
 class ImportPieceRequest(_message.Message):
     __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "request_id")
@@ -104,3 +106,17 @@ class ReleaseDeadlinesResponse(_message.Message):
     NEXT_SLOT_FIELD_NUMBER: _ClassVar[int]
     next_slot: int
     def __init__(self, next_slot: _Optional[int] = ...) -> None: ...
+
+class HoldPlanRequest(_message.Message):
+    __slots__ = ("goal_version", "holder", "seconds")
+    GOAL_VERSION_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    goal_version: int
+    holder: str
+    seconds: int
+    def __init__(self, goal_version: _Optional[int] = ..., holder: _Optional[str] = ..., seconds: _Optional[int] = ...) -> None: ...
+
+class HoldPlanResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

@@ -1,0 +1,87 @@
+"""Decides what `redan restore` takes from a target: which shards, up to which moment, and into which directories.
+
+Shards that are restored together get their new cluster ids from one seed, so that they know each other and none of the
+original ones (commands/internal/shard_copies). A shard that is restored alone keeps the plan of its backup, in which
+its new id does not appear, and so serves nothing until it is adopted (backup/adopting).
+
+Guarantees: shards are restored together only to one moment, which all their backups cover. Runs that name different
+moments or restore ids produce shards that refuse each other.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+from kvservice.backup.archive import Archive
+from kvservice.backup.catalog import Moment
+from kvservice.backup.errors import UsageError
+from kvservice.backup.shard_archive import ShardArchives
+from kvservice.backup.times import format_time
+from kvservice.state_machine.shard_plan import HOME
+
+
+class Choice(NamedTuple):
+    """The command-line options; their help texts describe them."""
+
+    moment: Moment | None
+    shard: int | None
+    is_alone: bool
+    restore_id: str
+
+
+class Part(NamedTuple):
+    """One data directory to restore."""
+
+    shard: int
+    archive: Archive
+    moment: Moment | None
+    path: Path
+    seed: bytes | None
+    """None if the plan, if there is one, stays as it is."""
+
+
+async def parts_of(root: Archive, choice: Choice, path: Path) -> list[Part]:
+    """Return what to restore from a loaded target; nothing if the chosen shard did not exist. Raises BackupError."""
+    archives = ShardArchives(root)
+    others = await archives.load_others()
+    history, moment = archives.history, choice.moment
+    if choice.is_alone:
+        assert choice.shard is not None
+        return [Part(choice.shard, newest_archive(archives, choice.shard, moment), moment, path, None)]
+    if history is None:
+        return [Part(HOME, root, moment, path, None)] if choice.shard in (None, HOME) else []
+    if not others:
+        return [Part(HOME, root, moment, path, os.urandom(16))] if choice.shard in (None, HOME) else []
+    if moment is not None and not moment.is_time:
+        raise UsageError("each shard has its own log, so an index names no moment of the cluster; use --to-time")
+    time_ms = archives.latest_ms() if moment is None else moment.value
+    if choice.shard is not None and (moment is None or not choice.restore_id):
+        raise UsageError(
+            "shards that are restored one by one need the same --to-time and --restore-id; the latest time is "
+            + format_time(archives.latest_ms())
+        )
+    shards = archives.check(time_ms)
+    seed = b"%d %b" % (time_ms, os.fsencode(choice.restore_id) or os.urandom(16))
+    is_split = choice.shard is None and len(shards) > 1
+    return [
+        Part(
+            shard[0], archives.of(shard), Moment(time_ms, is_time=True),
+            path / f"shard-{shard[0]}" if is_split else path, seed,
+        )
+        for shard in shards
+        if choice.shard in (None, shard[0])
+    ]  # fmt: skip
+
+
+def newest_archive(archives: ShardArchives, number: int, moment: Moment | None) -> Archive:
+    """Return the archive of the last shard that had a number, by the time of ``moment`` if that is one."""
+    if number == HOME:
+        return archives.root
+    periods = [period for period in (archives.history.periods if archives.history else ()) if period.number == number]
+    if moment is not None and moment.is_time:
+        periods = [period for period in periods if period.after_ms < moment.value]
+    if not periods:
+        raise UsageError(f"{archives.root.store.target} holds no such backup of shard {number}")
+    return archives.of(periods[-1].shard)

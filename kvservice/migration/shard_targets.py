@@ -1,0 +1,151 @@
+"""The shards that an import writes to or an export reads, and the hold that keeps slots from moving meanwhile.
+
+Guarantees: the block of ``holding`` ends without an error only if no slot has moved since the plan was read, even if
+the hold has lapsed in between. The hold of a killed process ends within ``HOLD_SECONDS``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from threading import Event, Thread
+from typing import Final, NamedTuple
+from uuid import uuid4
+
+from kvservice.backup.errors import BackupError
+from kvservice.backup.shard_sources import ShardSources, plan_of
+from kvservice.commands.internal.shard_copies import MOVING
+from kvservice.keyspace.slots import slot_of
+from kvservice.migration.command_reader import Write
+from kvservice.migration.errors import MigrationError
+from kvservice.migration.loader import Loader
+from kvservice.migration.rdb_reader import Keys, Library, Part, Piece
+from kvservice.migration.target import Target
+from kvservice.rdb import file as rdb
+from kvservice.state_machine.shard_plan import HOME, Plan
+from redan.migration.v1 import migration_pb2 as pb
+from redan_client.errors import RedanError
+
+HOLD_SECONDS: Final = 60
+RENEW_SECONDS: Final = 15.0
+
+
+class Layout(NamedTuple):
+    """A plan that is done, and where its shards are."""
+
+    plan: Plan
+    endpoints: dict[int, list[str]]
+    """The nodes that answer, for each active shard."""
+
+
+async def layout_of(sources: ShardSources) -> Layout | None:
+    """Return the layout of a cluster, or None if it has no plan. Raise MigrationError."""
+    try:
+        await sources.discover()
+        if sources.plan is None:
+            return None
+        home = await sources.of(sources.home_id).find(with_members=True)
+        shards = await max(home, key=lambda source: source.is_leader).shards()
+        sources.learn(shards)
+        if (plan := plan_of(shards)) is None or not plan.is_done:
+            raise MigrationError(MOVING)
+        found = {it.number: await sources.of(it.cluster_id).find(with_members=True) for it in plan.shards if it.may_own}
+    except BackupError as error:
+        raise MigrationError(str(error)) from None
+    return Layout(plan, {number: [source.endpoint for source in nodes] for number, nodes in found.items()})
+
+
+def read_layout(open_sources: Callable[[], ShardSources]) -> Layout | None:
+    """Do what ``layout_of`` does, outside an event loop."""
+
+    async def read() -> Layout | None:
+        sources = open_sources()
+        try:
+            return await layout_of(sources)
+        finally:
+            await sources.close()
+
+    return asyncio.run(read())
+
+
+@contextmanager
+def holding(home: Target, plan: Plan) -> Iterator[None]:
+    """Keep shard 0 from taking another goal. Raise RedanError."""
+    holder, ended = uuid4().hex, Event()
+
+    def hold(seconds: int) -> None:
+        home.call("HoldPlan", pb.HoldPlanRequest(goal_version=plan.goal_version, holder=holder, seconds=seconds))
+
+    def renew() -> None:
+        while not ended.wait(RENEW_SECONDS):
+            with suppress(RedanError):
+                hold(HOLD_SECONDS)
+
+    hold(HOLD_SECONDS)
+    renewing = Thread(target=renew, daemon=True)
+    renewing.start()
+    try:
+        yield
+    except BaseException:
+        ended.set()
+        with suppress(RedanError):
+            hold(0)
+        raise
+    ended.set()
+    renewing.join()
+    hold(0)
+
+
+class ShardLoader:
+    """Does what a Loader does for the parts of an RDB file, with one for each shard."""
+
+    def __init__(self, loaders: dict[int, Loader], goal: bytes) -> None:
+        self._loaders = loaders
+        self._goal = goal
+
+    keys = property(lambda self: sum(loader.keys for loader in self._loaders.values()))
+    expired = property(lambda self: sum(loader.expired for loader in self._loaders.values()))
+    refused = property(lambda self: sum(loader.refused for loader in self._loaders.values()))
+    libraries = property(lambda self: min(loader.libraries for loader in self._loaders.values()))
+    commands = 0
+
+    def add(self, part: Part | list[Write]) -> None:
+        """Send a part to the shards that it belongs to."""
+        match part:
+            case Keys():
+                for number, keys in by_owner(part, self._goal):
+                    self._loaders[number].add(keys)
+            case Piece():
+                self._loaders[self._goal[slot_of(part.key)]].add(part)
+            case Library():
+                for loader in self._loaders.values():
+                    loader.add(part)
+            case _:
+                self._loaders[HOME].add(part)
+
+    def flush(self) -> None:
+        """Return when the shards have all that was added."""
+        for loader in self._loaders.values():
+            loader.flush()
+
+    def close(self) -> None:
+        """Wait for the batches in flight, and send no more."""
+        for loader in self._loaders.values():
+            loader.close()
+
+
+def by_owner(keys: Keys, goal: bytes) -> Iterator[tuple[int, Keys]]:
+    """Split a batch of keys into one for each shard."""
+    records, at = keys.records, 0
+    found: dict[int, list[bytes]] = {}
+    while at < len(records):
+        (_expiry_ms, rdb_type, name), first = rdb.head_at(records, at)
+        end = rdb.VALUES[rdb_type](records, first)
+        found.setdefault(goal[slot_of(name)], []).append(records[at:end])
+        at = end
+    for number, parts in found.items():
+        content = b"".join(parts)
+        # Compression may hide nearly all of a batch's size in any one of its keys.
+        expanded_bytes = keys.expanded_bytes - (len(records) - len(content))
+        yield number, keys._replace(records=content, key_count=len(parts), expanded_bytes=expanded_bytes)

@@ -1,0 +1,65 @@
+"""Which shards a moment needs, and whether a shard that was restored alone fits the others."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.backup.adopting import disagreeing
+from kvservice.backup.shard_archive import History
+from kvservice.keyspace.slots import SLOTS
+from kvservice.state_machine.shard_plan import Plan, Shard, ShardState
+from redan.backup.v1.backup_pb2 import SlotRange
+
+ONE = (1, "one")
+
+
+def plan(goal_version: int, state: ShardState | None) -> Plan:
+    shards = [Shard(0, "home", (), ShardState.ACTIVE), *([Shard(*ONE, (), state)] if state else [])]
+    return Plan(goal_version, tuple(shards), bytes(SLOTS), goal_version, is_done=True)
+
+
+def needed(history: History) -> list[int]:
+    return [time for time in range(5, 100, 10) if history.needed_at(time) == [ONE]]
+
+
+def test_a_shard_is_needed_from_the_last_plan_without_it_to_the_first_in_which_it_has_left() -> None:
+    history = History(10)
+    history.note(plan(1, ShardState.REGISTERED), 20, 21)
+    history.note(plan(2, ShardState.ACTIVE), 40, 41)
+    history.note(plan(3, ShardState.LEAVING), 50, 51)
+    assert history.current == [ONE]
+    history.note(plan(3, ShardState.RETIRED), 60, 66)
+    history.note(plan(3, ShardState.RETIRED), 80, 81)
+    assert (needed(history), history.current, history.known_ms) == ([25, 35, 45, 55, 65], [], 80)
+
+
+def test_a_shard_that_came_and_went_between_two_backups_is_needed_in_between() -> None:
+    history = History(10)
+    history.note(plan(1, None), 20, 21)
+    history.note(plan(3, ShardState.RETIRED), 40, 41)
+    assert needed(history) == [25, 35]
+
+
+@pytest.mark.parametrize(
+    ("new", "other", "agree"),
+    [
+        ("owned 5", "given 5", True),
+        ("given 5", "owned 5", True),
+        ("outbox 6", "owned 6", True),
+        ("outbox 6", "given 5", True),
+        ("given 5", "outbox 6", True),
+        ("owned 5", "owned 6", False),  # it has missed that it gave the slot away
+        ("given 5", "given 6", False),  # it has missed that it took the slot
+        ("owned 5", "given 7", False),  # it has missed both
+        ("owned 5", "outbox 7", False),
+        ("outbox 6", "given 7", False),
+    ],
+)
+def test_a_slot_must_be_with_the_shard_that_has_its_highest_epoch(new: str, other: str, agree: bool) -> None:
+    def slots(text: str) -> list[SlotRange]:
+        state, epoch = text.split()
+        return [SlotRange(first=7, last=7, epoch=int(epoch), owned=state == "owned", in_outbox=state == "outbox")]
+
+    rest = [SlotRange(first=first, last=last, epoch=1, owned=True) for first, last in ((0, 6), (8, SLOTS - 1))]
+    wrong = disagreeing([rest, slots(new), slots(other)])
+    assert (wrong.count(1), wrong[7]) == (not agree, not agree)
