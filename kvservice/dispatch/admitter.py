@@ -26,6 +26,7 @@ from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
+from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply
@@ -89,6 +90,8 @@ class Admitter:
             error = status.refusal if is_removed else replica.divergence.refusal
         if error is None and replica.machine.shards.owned is not None:
             error = refusal_of_slots(spec, args)
+            if error is None and session.routing is Routing.RELAYED:
+                error = refusal_on_plain_port(replica.table, session, spec, args)
             if error is None and session.routing is Routing.REDIRECTED:
                 error = self.refusal_of_redirected(spec, args)
             elif session.routing is Routing.RELAYED and replica.connections.is_sharded:

@@ -28,7 +28,7 @@ from typing import Final
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.errors import Loading, RedanError, RequestError, ShuttingDown, WrongPassword
+from kvservice.errors import Loading, Moved, RedanError, RequestError, ShuttingDown, WrongPassword
 from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.changes import CHANGES_TOGETHER
@@ -36,8 +36,9 @@ from kvservice.grpc.commands import check_database, check_key, check_range, succ
 from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, Feeds, Scope, Watcher, add_to
 from kvservice.grpc.session import ApiSession, check_select
 from kvservice.grpc.status import InvalidField
+from kvservice.keyspace.slots import slot_of
 from kvservice.node.acl.checks import range_denial
-from kvservice.state_machine.slot_check import slot_of_range
+from kvservice.state_machine.slot_check import of_range, slot_of_range
 from kvservice.state_machine.tables.history import Position
 from redan.kv.v1 import kv_pb2
 
@@ -137,6 +138,7 @@ class ChangeFeedService:
                     # Check again, because permissions may have changed during the waits above.
                     self._check_rights(session, scope)
                     self._check_not_moved(scope, start)
+                    self._check_slot(scope)
                     self._check(watcher)
                     watcher.is_live = not self._history.since(start, 1)
                     # An empty first response tells the client that the feed is established, and at which position.
@@ -172,6 +174,18 @@ class ChangeFeedService:
             case "range":
                 return Scope(database, *check_range(request.range, config))
         raise InvalidField("keys", "has to be a key, a prefix or a range")
+
+    def _check_slot(self, scope: Scope) -> None:
+        """With shards, raise unless the keys are in one slot that this shard owns. A feed is never relayed."""
+        owned = self._machine.shards.owned
+        if owned is None:
+            return
+        slot = slot_of(of_range([b"", scope.first, scope.end or b""])[0])
+        if not owned[slot]:
+            shard_map = self._backend.replica.this_node.shard_map
+            report = shard_map.report_of(owner := shard_map.owner_of(slot))
+            addresses = ", ".join(member.grpc_address for member in report.members) if report else "unknown"
+            raise Moved(f"{slot} is a slot of shard {owner}, and Watch is not relayed; its nodes are: {addresses}")
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
         """Raise if the caller may not read the whole key range, or if this node has diverged."""

@@ -6,6 +6,8 @@ Reference: Redis Cluster specification, "Keys hash tags"; CRC-16/XMODEM is ``bin
 from __future__ import annotations
 
 from binascii import crc_hqx
+from functools import reduce
+from operator import xor
 from typing import Final
 
 SLOTS: Final = 16384
@@ -15,6 +17,10 @@ SLOT_RANGES: Final = 16
 SLOTS_PER_RANGE: Final = SLOTS // SLOT_RANGES
 OPENING: Final = ord("{")
 """An integer, because searching for it is one memchr of 15 ns. Searching for ``b"{"`` takes 100 ns or more."""
+_OF_BITS: Final = (
+    0x9D71, 0x2AC3, 0x5586, 0xAB0C, 0x4639, 0x8C72, 0x08C5, 0x118A, 0x2314, 0x4628, 0x8C50, 0x0881, 0x1102, 0x2204,
+)  # fmt: skip
+"""For each bit of a slot, the two bytes whose CRC has only that bit."""
 
 
 def slot_of(key: bytes) -> int:
@@ -25,3 +31,10 @@ def slot_of(key: bytes) -> int:
         if end > start:
             return crc_hqx(key[start:end], 0) & 16383
     return crc_hqx(key, 0) & 16383
+
+
+def key_in_slot(slot: int) -> bytes:
+    """Return a key that hashes to a slot."""
+    # The CRC of two bytes is linear in their bits, and two bytes cannot hold a hash tag.
+    number = reduce(xor, [number for bit, number in enumerate(_OF_BITS) if slot >> bit & 1], 0)
+    return number.to_bytes(2)

@@ -22,13 +22,16 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import PIECE, each, each_of, pause
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.slots import SLOTS, key_in_slot
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Walk
+from kvservice.protocol.table import Args, CheckedAs, Walk
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import check_no_moves
+from kvservice.state_machine.tables.shards import ShardTable
 
+SCAN_OWNED: Final = b"REDAN.SCAN"
 AT_ONCE_KEYS: Final = 5_000
 """Up to this many keys are read without a pause: a few ms."""
 POSITION_BITS: Final = 32
@@ -72,13 +75,16 @@ def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, b
     return count, pattern, type_name
 
 
-def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Scan about ``count`` keys from ``cursor``. Return the next cursor, 0 at the end, and the unexpired keys."""
+def walk(db: Database, cursor: int, count: int, end: int = SLOTS) -> tuple[int, list[bytes]]:
+    """Scan about ``count`` keys from ``cursor``. Return the next cursor, 0 at the end, and the unexpired keys.
+
+    The walk stops before the slot ``end``.
+    """
     slot, position = cursor >> POSITION_BITS, cursor & ((1 << POSITION_BITS) - 1)
     found: list[bytes] = []
     values = db.values
     wanted, paused_at = count, 0
-    while slot < SLOTS:
+    while slot < end:
         if size := len(values[slot]):
             if wanted <= 0:
                 return slot << POSITION_BITS, found
@@ -96,7 +102,7 @@ def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
         if len(found) - paused_at > PIECE:
             paused_at = len(found)
             pause()
-    return 0, found
+    return end % SLOTS << POSITION_BITS, found
 
 
 def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[bytes], int | None]:
@@ -117,6 +123,7 @@ def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[byt
 
 def begin_keys(ctx: Context, args: Args) -> Walk | None:
     """Start KEYS as a read in steps if the database is large."""
+    check_no_moves(ctx.tables.of(ShardTable), "KEYS")
     return None if ctx.db.key_count <= AT_ONCE_KEYS or is_literal(args[1]) else Listing(ctx, args[1])
 
 
@@ -127,6 +134,7 @@ def begin_keys(ctx: Context, args: Args) -> Walk | None:
 )  # fmt: skip
 def keys(ctx: Context, args: Args) -> Reply:
     """Lists the keys that match a pattern."""
+    check_no_moves(ctx.tables.of(ShardTable), "KEYS")
     db, pattern = ctx.db, args[1]
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
@@ -151,10 +159,30 @@ def begin_scan(ctx: Context, args: Args) -> Walk | None:
 )  # fmt: skip
 def scan(ctx: Context, args: Args) -> Reply:
     """Walks the keys of a database, some a call."""
+    return _scan(ctx, args, SLOTS, CURSOR_MAX)
+
+
+def _key_at_cursor(args: Args) -> Sequence[bytes]:
+    slot = parse_cursor(args[1]) >> POSITION_BITS
+    return [key_in_slot(slot)] if slot < SLOTS else []
+
+
+@command.internal(
+    SCAN_OWNED, -2, "readonly", level=3, counts_as=b"SCAN", checked_as=CheckedAs("scan"), slot_keys=_key_at_cursor
+)
+def scan_owned(ctx: Context, args: Args) -> Reply:
+    """Like SCAN, but stop at the first slot of another shard, where the scan of a whole cluster has to continue."""
+    owned = ctx.tables.of(ShardTable).owned or b""
+    end = owned.find(0, parse_cursor(args[1]) >> POSITION_BITS)
+    return _scan(ctx, args, SLOTS if end < 0 else end, AT_ONCE_KEYS)
+
+
+def _scan(ctx: Context, args: Args, end: int, count_max: int) -> Reply:
     cursor = parse_cursor(args[1])
     count, pattern, type_name = options_of(args, 2)
+    count = min(count, count_max)
     ctx.expect(min(count, ctx.db.key_count))
-    next_cursor, keys = walk(ctx.db, cursor, count)
+    next_cursor, keys = walk(ctx.db, cursor, count, end)
     if pattern is not None:
         matches = matcher(pattern)
         keys = [key for key in each(keys) if matches(key)]

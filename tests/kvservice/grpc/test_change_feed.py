@@ -187,6 +187,9 @@ async def test_a_move_ends_the_feeds_of_its_slots_and_of_ranges_across_slots(nod
     await run(GOAL, table.plan.goal_version, bytes(each == slot for each in range(SLOTS)), 0, 1)
     await run(GIVE, 1, table.plan.goal_version, 0, pack_slots([slot]))
     assert [(await failure_of(stream.read())).reason for stream in ending] == ["COMPACTED"] * 3
+    across, foreign = [await failure_of(Stream(client, **keys).read()) for keys in ({"prefix": b"b"}, {"key": b"a"})]
+    assert (across.reason, foreign.reason) == ("NOT_WITH_SHARDS", "WRONG_SHARD")
+    assert "a slot of shard 1" in foreign.message
     await run("SET", "b", 1)
     assert told(await staying.take(1)) == [("set", b"b")]
 

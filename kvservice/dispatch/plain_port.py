@@ -1,0 +1,37 @@
+"""What the plain Redis port, gRPC and HTTP refuse in a cluster with shards, because it would cover only one of them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.errors import NotWithShards
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from kvservice.state_machine.slot_check import OF_ALL_KEYS
+
+EVENTS: Final = (b"__keyspace", b"__keyevent", b"__key*", b"__key?")
+"""How the channels of keyspace notifications, and the usual patterns for them, begin."""
+ADVICE: Final = "connect to the cluster port of each shard (cluster_addr) instead"
+
+
+def refusal_on_plain_port(table: CommandTable, session: Session, spec: CommandSpec, args: Args) -> NotWithShards | None:
+    """Return why a relayed session may not send a command while there is a plan, or None."""
+    if spec.name == "client|tracking" and args[2].upper() == b"ON":
+        return NotWithShards(f"with shards, client tracking covers only one of them; {ADVICE}")
+    if spec.name in ("subscribe", "psubscribe") and any(channel.startswith(EVENTS) for channel in args[1:]):
+        return NotWithShards(f"with shards, keyspace notifications cover only one of them; {ADVICE}")
+    if session.transaction is not None:
+        return _refusal_in_transaction(spec)
+    if spec.take_apart is not None and spec.group != "transactions":
+        # A Txn, or any command with a request id, which may be a Txn.
+        if spec.inside is None:
+            return refusal_on_plain_port(table, session, table.spec_for(args[2:]), args[2:])
+        return next(filter(None, [_refusal_in_transaction(table.spec_for(each)) for each in spec.inside(args)]), None)
+    return None
+
+
+def _refusal_in_transaction(spec: CommandSpec) -> NotWithShards | None:
+    if spec.name in OF_ALL_KEYS or (spec.is_write and spec.name.startswith(("script|", "function|"))):
+        name = spec.name.replace("|", " ").upper()
+        return NotWithShards(f"with shards, {name} needs all of them, and a transaction runs on one; send it by itself")
+    return None

@@ -1,0 +1,138 @@
+"""On the plain port, a command without keys means the whole cluster, or is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.internal import txn
+from kvservice.commands.internal.request_ids import wrapped
+from kvservice.errors import NotWithShards
+from kvservice.keyspace.slots import SLOTS, key_in_slot, slot_of
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.reply import OK, QUEUED
+from kvservice.protocol.session import Routing
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.scripts import script_digest
+from tests.kvservice.shards.test_relay import Cluster
+
+LIBRARY = b"#!lua name=l\nredis.register_function('f', function(keys) return keys[1] or 'none' end)"
+
+
+@pytest.fixture
+def cluster():
+    cluster = Cluster()
+    assert cluster.client()("SET a 1", "SET b 2", "SET c 3", "SET {c}2 4") == [OK] * 4
+    return cluster
+
+
+def ask(client, *args, seconds=0.0):
+    client.node.connections.submit(client.session, [[*args]], None)
+    client.node.network.run(seconds)
+    [reply] = client.session.taken()
+    return reply
+
+
+def test_reads_cover_all_shards_on_the_plain_port_and_one_on_the_cluster_port(cluster):
+    client = cluster.client(1)
+    size, keys, some = client("DBSIZE", "KEYS *", "KEYS {c}*")
+    assert (size, sorted(keys), some) == (4, [b"a", b"b", b"c", b"{c}2"], [b"{c}2"])
+    assert {key[-1:] for key in client(*["RANDOMKEY"] * 6)} >= {b"a", b"b"}
+    assert client("DEL a", "DEL c {c}2", *["RANDOMKEY"] * 3, "SELECT 1", "RANDOMKEY", "DBSIZE") == [
+        1, 2, b"b", b"b", b"b", OK, None, 0,
+    ]  # fmt: skip
+    assert cluster.client(0, Routing.REDIRECTED)("DBSIZE", "KEYS *", "SCAN 0") == [0, [], [b"0", []]]
+
+
+@pytest.mark.parametrize("name", ["FLUSHDB", "FLUSHALL"])
+def test_a_flush_empties_all_shards(cluster, name):
+    assert cluster.client(2)(f"{name} NOW", "SET b 5", name, "DBSIZE") == ["ERR", OK, OK, 0]
+
+
+def test_a_flush_with_a_request_id_runs_once_on_each_shard(cluster):
+    client, flush = cluster.client(), wrapped(b"id", TABLE.by_name[b"FLUSHDB"], [b"FLUSHDB"])
+    client.session.is_trusted = True
+    assert ask(client, *flush) == OK
+    assert client("DBSIZE", "SET b 1") == [0, OK]
+    assert (ask(client, *flush), client("DBSIZE")) == (OK, [1])
+
+
+def test_what_would_miss_a_parcel_is_refused_while_slots_move(cluster):
+    cluster.silent.add("c:1")
+    cluster.plan(a=2)
+    for line in "KEYS *", "FLUSHALL", "FUNCTION FLUSH":
+        assert isinstance(ask(cluster.client(), *line.encode().split()).cause, NotWithShards)
+
+
+def test_a_scan_finds_every_key_once_although_slots_move_under_it(cluster):
+    client, keys = cluster.client(1), [f"k{number}" for number in range(30)]
+    client(*[f"SET {key} 1" for key in keys])
+    found, cursor, calls = [], b"0", 0
+    while not calls or cursor != b"0":
+        if calls % 4 == 0:
+            cluster.move(**{key: (at + calls) % 3 for at, key in enumerate(keys)})
+        cursor, some = ask(client, b"SCAN", cursor, b"COUNT", b"2", b"MATCH", b"k*")
+        found += some
+        calls += 1
+    assert sorted(found) == sorted(key.encode() for key in keys)
+    assert client("SCAN x", f"SCAN {SLOTS << 32}", "SCAN 0 COUNT 0") == ["ERR", [b"0", []], "ERR"]
+
+
+def test_every_slot_has_a_key():
+    assert [slot_of(key_in_slot(slot)) for slot in range(SLOTS)] == [*range(SLOTS)]
+
+
+def test_a_user_needs_the_right_to_the_command_on_every_shard(cluster):
+    admin, client = cluster.client(), cluster.client()
+    assert admin("ACL SETUSER u on nopass ~* +scan +dbsize", seconds=0.5) == [OK]
+    size, (_cursor, _keys), refused = client("AUTH u x", "DBSIZE", "SCAN 0", "FLUSHALL")[1:]
+    assert (size, refused) == (4, "NOPERM")
+
+
+def test_scripts_and_functions_are_loaded_on_all_shards(cluster):
+    client, loaded, cached = (
+        cluster.client(1),
+        script_digest(b"return(1)").decode(),
+        script_digest(b"return(2)").decode(),
+    )
+    assert client("SCRIPT LOAD return(1)", f"EVALSHA {loaded} 1 c", "EVAL return(2) 1 c") == [loaded.encode(), 1, 2]
+    assert client(f"SCRIPT EXISTS {loaded} {cached}", f"SCRIPT SHOW {cached}") == [[1, 0], b"return(2)"]
+    assert client("SCRIPT FLUSH", f"SCRIPT SHOW {cached}", "SCRIPT KILL") == [OK, "NOSCRIPT", "NOTBUSY"]
+    assert ask(client, b"FUNCTION", b"LOAD", LIBRARY) == b"l"
+    assert client("FCALL f 1 a", "FCALL f 1 c", "FCALL f 0") == [b"a", b"c", b"none"]
+    assert ask(client, b"FUNCTION", b"LOAD", LIBRARY).text == b"ERR Library 'l' already exists"
+    assert client("FUNCTION DELETE l", "FUNCTION DELETE l") == [OK, "ERR"]
+    assert cluster.count(Libraries) == [0, 0, 0]
+
+
+def test_a_shard_without_slots_asks_shard_0_for_the_libraries():
+    cluster = Cluster(is_sharded=False)
+    assert ask(cluster.client(1), b"FUNCTION", b"LOAD", LIBRARY) == b"l"
+    assert (cluster.count(Libraries), cluster.client(1)("FCALL f 0")) == ([1, 0, 0], [b"none"])
+
+
+def test_a_write_that_reaches_some_shards_only_is_unknown_and_can_be_repeated(cluster):
+    client, last = cluster.client(), cluster.by_number[2]
+    assert ask(client, b"FUNCTION", b"LOAD", LIBRARY) == b"l"
+    del cluster.nodes["c:1"]
+    cluster.cut(2)
+    assert ask(client, b"FUNCTION", b"DELETE", b"l", seconds=4).text.startswith(
+        b"UNKNOWN the command has run on shard 0, 1, but shard 2 answered"
+    )
+    assert type(client("DBSIZE", seconds=4)[0]) is str
+    cluster.nodes["c:1"] = last
+    cluster.run(3)
+    assert (client("FUNCTION DELETE l"), cluster.count(Libraries)) == ([OK], [0, 0, 0])
+
+
+@pytest.mark.parametrize("is_sharded", [False, True], ids=["prepared", "sharded"])
+def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
+    cluster = Cluster(is_sharded=is_sharded)
+    for line in "CLIENT TRACKING ON", "SUBSCRIBE c __keyevent@0__:expired", "PSUBSCRIBE __key*__:*":
+        assert b"cluster port" in ask(cluster.client(), *line.encode().split()).text
+    assert cluster.client()("MULTI", "DBSIZE", "SCRIPT FLUSH", "EXEC") == [OK, "ERR", "ERR", "EXECABORT"]
+    client, flush = cluster.client(), txn.composed([], [TABLE.by_name[b"FLUSHDB"]], [[b"FLUSHDB"]], [])
+    client.session.is_trusted = True
+    for command in flush, wrapped(b"id", TABLE.spec_for(flush), flush):
+        assert b"send it by itself" in ask(client, *command).text
+    direct = cluster.client(0, Routing.REDIRECTED)
+    assert direct("CLIENT TRACKING ON", "MULTI", "DBSIZE", "EXEC") == [OK, OK, QUEUED, [0]]
