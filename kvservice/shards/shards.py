@@ -58,6 +58,9 @@ class Shards:
         number = replica.config.shard
         self._no_plan = ShardUnreachable(f"shard {number} has no plan yet; it waits for shard {HOME}")
         self._wrong_data = ShardUnreachable(f"the node was started as shard {number}, but has the data of another")
+        self._not_adopted = ShardUnreachable(
+            f"shard {number} was recovered or restored alone, and serves only after `redan ctl shard adopt`"
+        )
         self._table.on_change.append(self._table_changed)
 
     @property
@@ -66,7 +69,11 @@ class Shards:
         number = self._replica.config.shard
         if self._table.plan is None:
             return None if number == HOME else self._no_plan
-        return None if number == self._table.number else self._wrong_data
+        if number != self._table.number:
+            return self._wrong_data
+        own = self._table.plan.shard(number)
+        is_adopted = own is None or own.cluster_id == self._replica.this_node.group.cluster_id
+        return None if is_adopted else self._not_adopted
 
     def start(self) -> None:
         """Begin to take part."""
@@ -98,7 +105,7 @@ class Shards:
 
     def _update_refusal(self) -> None:
         status = self._replica.status
-        if status.refusal in (None, self._no_plan, self._wrong_data):
+        if status.refusal in (None, self._no_plan, self._wrong_data, self._not_adopted):
             status.refusal = self.refusal
 
     def _update(self) -> None:
