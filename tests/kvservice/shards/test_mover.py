@@ -12,6 +12,7 @@ from kvservice.commands.internal.shard_moves import AGAIN, EARLY, FORGET, GIVE, 
 from kvservice.commands.internal.shard_plans import COPY, GOAL, PREPARE, REGISTER
 from kvservice.errors import OutcomeUnknownError, PlanRefused
 from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.pausing import PIECE, Sliced
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
@@ -193,6 +194,32 @@ def test_nodes_that_differ_in_expired_keys_and_in_their_order_pack_the_same_parc
         assert shards[0].machine.databases[0].key_count == 0
         parcels_given.append(shards[0].table.outbox)
     assert parcels_given[0] == parcels_given[1]
+
+
+def test_a_large_slot_leaves_and_arrives_in_slices(monkeypatch):
+    monkeypatch.setattr(parcels, "CHUNK_BYTES", 1 << 20)
+    shards = Shards()
+    source, target = shards
+    source.say("SADD a " + " ".join(f"m{number}" for number in range(4000)))
+    for number in range(4200):
+        source.machine.databases[0].set(b"{a}%d" % number, number)
+    before = source.content()
+    shards.plan({SLOT: 1})
+
+    def pauses_in(shard, command):
+        machine, slices, count = shard.machine, Sliced(lambda: True), 0
+        machine.begin_entry(machine.index + 1, 1, START_MS, b"")
+        is_paused = slices.begin(lambda: machine.execute(0, TABLE.spec_for(command), [command]))
+        while is_paused:
+            count, is_paused = count + 1, slices.resume()
+        machine.end_entry()
+        return count
+
+    assert pauses_in(source, encoded(GIVE, 1, source.table.plan.goal_version, 1, pack_slots([SLOT]))) >= 8000 // PIECE
+    assert pauses_in(target, part(source.table.outbox, 0)) >= 8000 // PIECE
+    assert (source.content(), target.content()) == ({}, before)
+    check_accounting(target.machine)
+    assert len(target.machine.databases[0].large_slots) == 1
 
 
 def test_give_is_refused_unless_the_plan_ownership_and_outbox_allow_it():
