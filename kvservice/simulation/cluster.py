@@ -21,17 +21,24 @@ from replication.errors import ReplicationError
 class Cluster(Environment[NodeHost]):
     """The hosts of one run, and their membership."""
 
-    def __init__(self, seed: int, conditions: Conditions) -> None:
-        super().__init__(seed, conditions)
+    host_prefix = "n"
+    process_type = Process
+
+    def __init__(self, seed: int, conditions: Conditions, beside: Cluster | None = None) -> None:
+        super().__init__(seed, conditions, beside)
         self._configuration_index = -1
         self._is_changing = False
 
     def add_host(self) -> NodeHost:
         """Add a machine that was never used."""
-        name = f"n{len(self.hosts) + 1}"
-        host = self.hosts[name] = Host(name, self, Random(self.random.random()), Process)
+        name = f"{self.host_prefix}{len(self.hosts) + 1}"
+        host = self.hosts[name] = Host(name, self, Random(self.random.random()), self.process_type)
         self.rules.disks[name] = host.durable
         return host
+
+    def peer_address(self, name: str) -> str:
+        """Return where other shards reach a host; "" if there are none. Members reach each other by name."""
+        return ""
 
     def leader(self) -> NodeHost | None:
         """Return a running node that considers itself the leader, of the highest term."""

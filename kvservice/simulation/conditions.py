@@ -38,6 +38,8 @@ class Conditions(NamedTuple):
     """The number of clients that take jobs from a stream of Redis 8."""
     field_clients: int = 0
     """The number of clients that use hashes with expiring fields."""
+    shards: int = 1
+    """With more than one, the run has clients of its own, and ``faults`` may name those of simulation/sharded_world."""
     evicts: bool = False
     """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter, deque
+from collections.abc import Mapping
 from random import Random
+from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 
 from kvservice.simulation.clock import VirtualClock
@@ -53,22 +55,28 @@ def _first_level_of(seed: int) -> int:
 class Environment(ABC, Generic[H]):
     """The surroundings of the simulated machines."""
 
-    def __init__(self, seed: int, conditions: Conditions) -> None:
+    config_changes: Mapping[str, object] = MappingProxyType({})
+    """Settings of all nodes that differ from those in simulation/state."""
+
+    def __init__(self, seed: int, conditions: Conditions, beside: Environment[H] | None = None) -> None:
+        """Set up a run, or with ``beside`` another cluster that shares a run's clock, counts and trace."""
         self.seed = seed
         self.random = random = Random(seed)
-        self.clock = VirtualClock()
+        self.clock: VirtualClock = VirtualClock() if beside is None else beside.clock
         self.rules = Rules()
         self.timeline = Timeline(self.clock)
         types = types_by_seed(seed) if conditions == ANY else conditions.types
         self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
-        self.counts: Counter[str] = Counter()
+        self.counts: Counter[str] = Counter() if beside is None else beside.counts
         self.hosts: dict[str, H] = {}
         self.acting: H
         """The machine whose process ran last."""
         self.first_level = conditions.first_level or _first_level_of(seed)
         self.founding = self.configuration = Configuration(())
         """The newest configuration that any node has applied."""
-        self._events: deque[tuple[int, str, tuple[object, ...]]] = deque(maxlen=TRACED)
+        self._events: deque[tuple[int, str, tuple[object, ...]]] = (
+            deque(maxlen=TRACED) if beside is None else beside._events
+        )
         self.tick_us, ticks = TICKS[0] if conditions.lease else random.choice(TICKS)
         self.outcome_timeout_ms = 50 * ticks.election_ticks_max
         """Five seconds of virtual time, expressed for a driver that counts every tick as 10 ms."""

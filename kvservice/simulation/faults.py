@@ -373,7 +373,8 @@ def change_members(world: Cluster) -> bool:
         choices.append([Change(REMOVE, learner)])
         choices.append([Change(PROMOTE, learner), Change(REMOVE, world.random.choice(configuration.voters))])
     if len(configuration.members) < VOTERS_MAX:
-        choices.append([Change(ADD_LEARNER, world.new_member(), "host:1")])
+        name = world.new_member()
+        choices.append([Change(ADD_LEARNER, name, world.peer_address(name) or "host:1")])
     if len(configuration.voters) > 3:
         choices.append([Change(REMOVE, world.random.choice(configuration.voters))])
         choices.append([Change(DEMOTE, world.random.choice(configuration.voters))])

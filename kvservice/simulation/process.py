@@ -16,6 +16,7 @@ from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
 from kvservice.cluster.state_loader import StateLoader
+from kvservice.errors import RedanError
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.host import Host
 from kvservice.simulation.rules import RuleBroken
@@ -132,7 +133,7 @@ class Process:
             state.replica,
             spawn=self.scheduler.spawn,
             on_failed=_stop,
-            other_refusal=lambda: None,
+            other_refusal=self._other_refusal,
             crash_point=host.reach,
         )
         cluster_meta = stored_cluster_meta(directory) or self._enter_cluster(directory)
@@ -148,6 +149,9 @@ class Process:
         await state.levels.settle(self.node, self.scheduler)
         state.ready(self.loader.refusal)
         self._housekeep()
+
+    def _other_refusal(self) -> RedanError | None:
+        return None
 
     def _enter_cluster(self, directory: DataDir) -> ClusterMeta:
         """Write the cluster metadata that cluster/bootstrap would arrive at into an empty directory."""
@@ -435,6 +439,9 @@ class Process:
                 rules.matches(self.host.name, raft.term, peer, progress.match, raft.log.term_of(progress.match))
             if entry.term == raft.term:
                 rules.commits(self.host.name, entry, self._configurations)
+
+    def applied(self) -> None:
+        """Called after each entry, for the checks of a subclass."""
 
     def leads(self, term: int) -> None:
         """Check this node's election against the invariants."""

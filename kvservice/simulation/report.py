@@ -16,6 +16,7 @@ from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import collecting_rarely
 from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from kvservice.simulation.world import World
 
 HOUR_SECONDS: Final = 3600
@@ -68,7 +69,7 @@ class Report(NamedTuple):
 def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) -> Report:
     """Run a seed for at least ``virtual_seconds``, up to the end of a cycle of phases."""
     started = process_time()
-    world = World(seed, conditions)
+    world = World(seed, conditions) if conditions.shards == 1 else ShardedWorld(seed, conditions)
     failure: Failure | None = None
     try:
         with collecting_rarely():
@@ -84,7 +85,7 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
         nodes=len(world.founders),
         virtual_seconds=world.clock.now_us / SECOND_US,
         processor_seconds=process_time() - started,
-        faults={kind: world.counts[kind] for kind in FAULTS if world.counts[kind]},
+        faults={kind: world.counts[kind] for kind in (*FAULTS, *SHARD_FAULTS) if world.counts[kind]},
         acknowledged=ledger.acknowledged,
         histories=ledger.judged,
         undecided=ledger.undecided,

@@ -27,7 +27,7 @@ class Timeline:
         self.listeners: list[Callable[[Entry], None]] = []
         self._clock = clock
         self._index = 0
-        self._offset_ms_min = self._offset_ms_max = 0
+        self._offset_ms_min = self.offset_ms_max = 0
 
     def applies(self, entry: Entry) -> None:
         """Record that a node is about to apply an entry."""
@@ -39,7 +39,7 @@ class Timeline:
     def clock_stepped(self, offset_ms: int) -> None:
         """Record that a wall clock is now off by ``offset_ms``."""
         self._offset_ms_min = min(self._offset_ms_min, offset_ms)
-        self._offset_ms_max = max(self._offset_ms_max, offset_ms)
+        self.offset_ms_max = max(self.offset_ms_max, offset_ms)
 
     def earliest_ms(self, since_us: int) -> int:
         """Return the earliest time that a node can have used since a moment.
@@ -51,4 +51,4 @@ class Timeline:
     @property
     def latest_ms(self) -> int:
         """The latest time that a node can have used. Old offsets count, as the log's time never goes back."""
-        return EPOCH_MS + self._clock.now_us // 1000 + self._offset_ms_max
+        return EPOCH_MS + self._clock.now_us // 1000 + self.offset_ms_max

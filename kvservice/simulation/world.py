@@ -50,8 +50,8 @@ NEVER_STARTED_US: Final = 50_000
 class World(Cluster):
     """The hosts, network, clients and checkers of one run."""
 
-    def __init__(self, seed: int, conditions: Conditions = ANY) -> None:
-        super().__init__(seed, conditions)
+    def __init__(self, seed: int, conditions: Conditions = ANY, beside: World | None = None) -> None:
+        super().__init__(seed, conditions, beside)
         random = self.random
         self._has_faults = False
         self._healed: list[NodeHost] = []
@@ -61,10 +61,20 @@ class World(Cluster):
         self.fault_kinds = list(conditions.faults) or some_kinds
         self.fault_mean_us = conditions.fault_mean_us or random.choice((1_000_000, 3_000_000, 10_000_000, 20_000_000))
         count = conditions.nodes or random.choice((1, 2, 3, 3, 3, 3, 4, 5, 5))
-        self.configuration = self.founding = Configuration(tuple(self.add_host().name for _ in range(count)))
+        names = tuple(self.add_host().name for _ in range(count))
+        addresses = {name: address for name in names if (address := self.peer_address(name))}
+        self.configuration = self.founding = Configuration(names, addresses=addresses)
         self._burst_share = random.choice((0.0, 0.0, 0.02, 0.1))
         """The share of faults that trigger a burst of requests, since wrong replies are most likely around faults."""
         self.clients: list[Client] = []
+        self._add_clients(conditions)
+        self._check_livelock()
+        for host in self.hosts.values():
+            host.was_member = True
+            host.start()
+
+    def _add_clients(self, conditions: Conditions) -> None:
+        random, seed = self.random, self.seed
         self._usual_pause_us = conditions.pause_us or random.choice((500_000, 2_000_000, 5_000_000, 10_000_000))
         for number in range(1, random.randrange(3, 6)):
             self._add_client(only_reads=number > 1 and random.random() < 0.4)
@@ -75,10 +85,6 @@ class World(Cluster):
         self.clients += extra_clients(
             conditions, self.timeline, seed, self.clock, self.ledger, self._servers, self._usual_pause_us
         )
-        self._check_livelock()
-        for host in self.hosts.values():
-            host.was_member = True
-            host.start()
 
     def _add_client(self, *, only_reads: bool) -> None:
         name, random = f"c{len(self.clients) + 1}", Random(self.random.random())

@@ -1,0 +1,346 @@
+"""Several simulated clusters that are the shards of one, with an operator who keeps changing the plan.
+
+Each shard is a `World` with its own Raft group, faults and invariants. They share the clock, the trace and the clients,
+which belong to shard 0. Every node runs the real links, map, mover and relay (kvservice/shards), and the hosts' clocks
+differ by up to SKEW_MS. SHARD_FAULTS come on top of the usual faults. After healing, the plan must get done.
+
+Guarantees: a run depends only on its seed. The invariants are in simulation/shard_rules and simulation/shard_clients.
+Leaves to the caller: printing (simulation/report).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from itertools import product
+from random import Random
+from typing import Final
+
+from kvservice.commands.internal.shard_moves import FORGET, GIVE, PART
+from kvservice.commands.internal.shard_plans import GOAL, PREPARE
+from kvservice.dispatch.internal_client import InternalSession, OnReplies
+from kvservice.errors import RedanError
+from kvservice.protocol.session import Routing
+from kvservice.protocol.table import Args
+from kvservice.settings.values import HostPort
+from kvservice.shards.goals import even_goal
+from kvservice.shards.shards import Shards
+from kvservice.shards.transport import Receiver, Stream
+from kvservice.simulation.clients import Client, ClientSession, Server
+from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.environment import SECOND_US
+from kvservice.simulation.faults import FAULTS
+from kvservice.simulation.host import Host
+from kvservice.simulation.process import NodeHost, Process
+from kvservice.simulation.queues import settle
+from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Repeater, TaggedLedger
+from kvservice.simulation.shard_rules import ShardRules
+from kvservice.simulation.shard_streams import Routes
+from kvservice.simulation.transactors import Transactor
+from kvservice.simulation.workloads import WORKLOADS, types_by_seed
+from kvservice.simulation.world import HEAL_SECONDS, World
+from kvservice.state_machine import parcels
+from kvservice.state_machine.shard_plan import HOME, SHARDS_MAX, Plan
+from replication.crash_points import MOVE_CRASH_POINTS
+from replication.feature_level import NEWEST_LEVEL
+
+PEER_PORT: Final = 7401
+SKEW_MS: Final = 400
+CHUNK_BYTES: Final = 100
+"""Small, so that a parcel of a few keys has several parts."""
+RELAYED_SHARE: Final = 0.7
+REMEMBERED_CALLS: Final = 60
+CUT_US: Final = (50_000, 700_000, 6 * SECOND_US)
+
+
+class ShardProcess(Process):
+    """A node of a shard."""
+
+    def __init__(self, host: Host[Process]) -> None:
+        super().__init__(host)
+        assert isinstance(host.world, Shard)
+        self._shard, self._whole = host.world, host.world.whole
+        members, replica = self.state.members, self.state.replica
+        members.cluster_id = self._shard.cluster_id
+        members.own = members.own._replace(peer=self._shard.peer_address(host.name))
+        self._ask, replica.client.ask = replica.client.ask, self._remembering_ask  # type: ignore[method-assign]
+        self.shards = Shards(replica, self, host.reach)
+
+    async def _start(self) -> None:
+        await super()._start()
+        self.shards.start()
+        self._whole.routes.listening[self._shard.peer_address(self.host.name)] = self
+
+    def _other_refusal(self) -> RedanError | None:
+        return self.shards.refusal
+
+    def _remembering_ask(
+        self, db: int, commands: list[Args], answered: OnReplies, session: InternalSession | None = None
+    ) -> None:
+        if commands[0][0] in (GIVE, PART, FORGET):
+            self._shard.calls.append([[*args] for args in commands])
+        self._ask(db, commands, answered, session)
+
+    def ask(self, commands: list[Args]) -> None:
+        """Run internal commands, whatever becomes of them."""
+        self.host.enter(self, self._ask, 0, [[*args] for args in commands], lambda _replies: None)
+
+    def applied(self) -> None:
+        """Check the invariants of shards."""
+        if self._whole.shard_rules.applied(self._shard.number, self.machine):
+            self._whole.parcel_given(self._shard)
+
+    def dial(self, address: str, receiver: Receiver) -> Stream:
+        """Open a stream to a node of another shard."""
+        return self._whole.routes.dial(self, address, receiver)
+
+    def accept(self, stream: Stream) -> Receiver:
+        """Take a stream from a node of another shard."""
+        return self.shards.links.accept(stream)
+
+    def open_session(self, client: Client) -> ClientSession:
+        """Accept a connection on the plain port or on the cluster port."""
+        session = super().open_session(client)
+        session.routing = Routing.RELAYED if self.host.random.random() < RELAYED_SHARE else Routing.REDIRECTED
+        return session
+
+    def end(self, *, resets: bool) -> None:
+        """End the process."""
+        self._whole.routes.process_ended(self, resets=resets)
+        super().end(resets=resets)
+
+
+class Shard(World):
+    """One Raft group. Its hosts start with the newest feature level."""
+
+    process_type = ShardProcess
+
+    def __init__(self, seed: int, conditions: Conditions, whole: ShardedWorld, number: int) -> None:
+        self.whole, self.number, self.cluster_id = whole, number, f"shard{number}"
+        self.host_prefix = f"s{number}n"
+        self.calls: deque[list[Args]] = deque(maxlen=REMEMBERED_CALLS)
+        """The last steps of moves that were sent to this shard's log."""
+        if number != HOME:
+            home = tuple(HostPort(name, PEER_PORT) for name in whole.founders)
+            self.config_changes = {"shard": number, "home": home}
+        usual = tuple(kind for kind in conditions.faults if kind in FAULTS)
+        own = conditions._replace(first_level=NEWEST_LEVEL, faults=usual)
+        super().__init__(seed, own, None if number == HOME else whole)
+        if conditions.faults:
+            self.fault_kinds = [*usual]
+
+    @property
+    def acting(self) -> NodeHost:
+        """The host of any shard whose process ran last."""
+        return self.whole.last_acting
+
+    @acting.setter
+    def acting(self, host: NodeHost) -> None:
+        self.whole.last_acting = host
+
+    def _add_clients(self, conditions: Conditions) -> None:
+        self._skew_clocks(0)
+
+    def _skew_clocks(self, latest_offset_ms: int) -> None:
+        for host in self.hosts.values():
+            host.offset_ms = latest_offset_ms - self.random.randrange(SKEW_MS)
+
+    def peer_address(self, name: str) -> str:
+        """Return where other shards reach a host."""
+        return f"{name}:{PEER_PORT}"
+
+    def _next_fault(self) -> None:
+        if self.fault_kinds:
+            super()._next_fault()
+
+    def ask_leader(self, commands: list[Args]) -> bool:
+        """Let the leader run internal commands; return whether there is one."""
+        leader = self.leader()
+        if leader is not None and isinstance(leader.process, ShardProcess):
+            leader.process.ask(commands)
+        return leader is not None
+
+
+class ShardedWorld(Shard):
+    """Shard 0, and everything that the shards have in common."""
+
+    def __init__(self, seed: int, conditions: Conditions) -> None:
+        self.shard_rules = ShardRules(conditions.shards, USED_SLOTS)
+        self.shards: list[Shard] = [self]
+        self.last_acting: NodeHost
+        self._is_chosen_by_seed = conditions._replace(shards=ANY.shards) == ANY
+        super().__init__(seed, conditions, self, HOME)
+        self.shards += [Shard(seed * SHARDS_MAX + at, conditions, self, at) for at in range(1, conditions.shards)]
+        some_kinds = self.random.sample(list(SHARD_FAULTS), self.random.randint(2, len(SHARD_FAULTS)))
+        self._shard_faults = [kind for kind in conditions.faults or some_kinds if kind in SHARD_FAULTS]
+        self._plan_mean_us = self.fault_mean_us // 2 if conditions.faults else self.random.choice((1, 4)) * SECOND_US
+        self._operate()
+        self._shard_fault()
+
+    def _add_clients(self, conditions: Conditions) -> None:
+        super()._add_clients(conditions)
+        self.routes = Routes(self.clock, Random(self.random.random()))
+        types = types_by_seed(self.seed) if self._is_chosen_by_seed else conditions.types
+        self.ledger = TaggedLedger(Random(self.random.random()), [WORKLOADS[name] for name in types])
+        pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
+        for at, kind in enumerate((Client, Client, Transactor, DeclaringScripter, Repeater)):
+            random = Random(self.random.random())
+            self.clients.append(kind(f"c{at + 1}", self.clock, random, self.ledger, self._servers, pause_us))
+
+    def all_hosts(self) -> list[NodeHost]:
+        """Return the members of all shards."""
+        return [host for shard in self.shards for host in shard.members()]
+
+    def _servers(self) -> list[Server]:
+        return [*self.all_hosts()]
+
+    @property
+    def plan(self) -> Plan | None:
+        """The newest plan that shard 0 has applied."""
+        return self.shard_rules.shards[HOME].plan
+
+    # ---- the operator
+
+    def _operate(self) -> None:
+        self.clock.after(1 + int(self.random.expovariate(1 / self._plan_mean_us)), self._operate)
+        plan = self.plan
+        if plan is None:
+            addresses = [self.peer_address(name).encode() for name in self.configuration.members]
+            self.ask_leader([[PREPARE, self.cluster_id.encode(), *addresses]])
+        elif self._has_faults:
+            goal, active = self._new_goal(plan)
+            self.trace("the operator wants the slots on %s", [goal[slot] for slot in USED_SLOTS])
+            self.ask_leader([[GOAL, b"%d" % plan.goal_version, goal, *(b"%d" % number for number in sorted(active))]])
+
+    def _new_goal(self, plan: Plan) -> tuple[bytes, set[int]]:
+        """Remove a shard, rebalance, or move some slots. The last plan need not be done."""
+        draw, active = self.random.random(), set(plan.active)
+        chosen = self.random.choice(plan.shards).number
+        if draw < 0.15 and chosen != HOME:
+            active.discard(chosen)
+            return plan.goal.replace(bytes([chosen]), bytes([self.random.choice(sorted(active))])), active
+        active.add(chosen)
+        # Rebalancing takes dozens of parcels, most of them empty.
+        if draw > 0.98 and self._is_chosen_by_seed:
+            return even_goal(plan, plan.goal, active, ()).by_slot, active
+        goal = bytearray(plan.goal)
+        for slot in self.random.sample(USED_SLOTS, self.random.randint(1, 3)):
+            goal[slot] = self.random.choice((chosen, *sorted(active)))
+        return bytes(goal), active
+
+    # ---- faults between shards
+
+    def _shard_fault(self) -> None:
+        self.clock.after(1 + int(self.random.expovariate(1 / self.fault_mean_us)), self._shard_fault)
+        if self._has_faults and self._shard_faults:
+            kind = self.random.choice(self._shard_faults)
+            if SHARD_FAULTS[kind](self):
+                self.count(kind)
+                self.trace("fault: %s", kind)
+
+    def parcel_given(self, source: Shard) -> None:
+        """Inject the faults that can do harm only while a parcel is on its way, which is a few milliseconds."""
+        kinds = self._shard_faults if self._has_faults else []
+        if "late step" in kinds and source.calls and self.random.random() < 0.3:
+            self.clock.after(1, source.ask_leader, self.random.choice(source.calls))
+        if "transfer in a move" in kinds and self.random.random() < 0.5:
+            self.clock.after(1 + self.random.randrange(2_000), FAULTS["transfer"], source)
+
+    # ---- phases
+
+    def run(self, virtual_seconds: float) -> None:
+        """Run whole cycles until ``virtual_seconds`` have passed. Raises on the first violation or bug."""
+        usual_bytes, parcels.CHUNK_BYTES = parcels.CHUNK_BYTES, CHUNK_BYTES  # type: ignore[attr-defined]
+        try:
+            super().run(virtual_seconds)
+        finally:
+            parcels.CHUNK_BYTES = usual_bytes  # type: ignore[attr-defined]
+
+    def _safety(self, seconds: int) -> None:
+        for shard in self.shards[1:]:
+            shard._has_faults = True
+            shard._next_fault()
+        # A third of the time, because there are several times as many nodes.
+        super()._safety(seconds // 3)
+        for shard in self.shards:
+            shard._has_faults = False
+
+    def _core(self) -> None:
+        """Skipped: the liveness of a bare majority is a matter of one shard."""
+
+    def _liveness(self) -> None:
+        self.trace("-- everything heals")
+        # No slot moves between shards whose clocks differ, and the log's time never goes back.
+        latest_offset_ms = max(shard.timeline.offset_ms_max for shard in self.shards)
+        for shard in self.shards:
+            shard._skew_clocks(latest_offset_ms)
+            shard._heal(shard.members())
+        written = self.ledger.answered_writes
+        self._until(HEAL_SECONDS, self._is_plan_done, "the plan does not get done")
+        self._until(HEAL_SECONDS, lambda: self.ledger.answered_writes > written, "the healed shards take no write")
+        for client in self.clients:
+            client.is_closing = True
+        self.ledger.close_all()
+        self._until(HEAL_SECONDS, lambda: all(shard._has_converged() for shard in self.shards), "no convergence")
+        for shard in self.shards:
+            shard._compare()
+        for shard in self.shards:
+            settle("every call is answered", shard._unanswered, self.clock, shard._leading_machine)
+        for client in self.clients:
+            client.is_closing = False
+
+    def _is_plan_done(self) -> bool:
+        plans = [shard.plan for shard in self.shard_rules.shards]
+        return self.plan is not None and self.plan.is_done and None not in plans
+
+    def _status_text(self) -> str:
+        lines = []
+        for shard, state in zip(self.shards, self.shard_rules.shards, strict=True):
+            leader = shard.leader()
+            node = None if leader is None or leader.process is None else leader.process.state.replica.this_node
+            waits = "" if node is None else f"; {node.shard_map.waiting} {node.shard_map.problems}"
+            version = state.plan and state.plan.version
+            lines.append(f"shard {shard.number}, plan {version}, {state.outbox}{waits}; {World._status_text(shard)}")
+        return "\n".join(lines)
+
+
+def cut_shards(world: ShardedWorld) -> bool:
+    """Cut the routes from one shard to another, and usually back; or only those of one host."""
+    one, other = (shard.members() for shard in world.random.sample(world.shards, 2))
+    senders = one if world.random.random() < 0.7 else [world.random.choice(one)]
+    length_us, both_ways = world.random.randrange(world.random.choice(CUT_US)), world.random.random() < 0.7
+    for sender, receiver in product(senders, other):
+        world.routes.cut(sender.name, receiver.name, length_us)
+        if both_ways:
+            world.routes.cut(receiver.name, sender.name, length_us)
+    return True
+
+
+def reset_links(world: ShardedWorld) -> bool:
+    """Reset some streams between shards."""
+    for end in [end for end in world.routes.ends if world.random.random() < 0.3]:
+        end.reset()
+    return True
+
+
+def kill_in_a_move(world: ShardedWorld) -> bool:
+    """Arrange for a leader to be killed at a step of a move."""
+    leader = world.random.choice(world.shards).leader()
+    if leader is not None:
+        leader.crash_point = world.random.choice(list(MOVE_CRASH_POINTS)), world.random.randint(1, 3)
+    return leader is not None
+
+
+def repeat_a_step(world: ShardedWorld) -> bool:
+    """Send an old GIVE, PART or FORGET to a log again, as a deposed leader or a slow stream can."""
+    shard = world.random.choice(world.shards)
+    return bool(shard.calls) and shard.ask_leader(world.random.choice(shard.calls))
+
+
+SHARD_FAULTS: Final[dict[str, Callable[[ShardedWorld], bool]]] = {
+    "cut between shards": cut_shards,
+    "reset between shards": reset_links,
+    "kill in a move": kill_in_a_move,
+    "transfer in a move": lambda world: FAULTS["transfer"](world.random.choice(world.shards)),
+    "late step": repeat_a_step,
+}

@@ -1,0 +1,60 @@
+"""Several shards under faults, while slots move; and the mistakes that these runs must find."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.report import simulate
+from kvservice.simulation.shard_clients import Repeater
+from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
+from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
+
+SEEDS_MAX = 20
+"""The mixed parts show in about every second seed, and the other mistakes in every one."""
+THREE = Conditions(3, (), 1_000_000, 200_000, shards=3)
+RUNS = {
+    "faults between shards": THREE._replace(faults=tuple(SHARD_FAULTS), types=("string", "list", "hash", "zset")),
+    "failovers": THREE._replace(faults=("kill", "transfer", "partition", "snapshot", "transfer in a move")),
+    "entries that pause": MOVING._replace(
+        faults=("snapshot", "late step"), fault_mean_us=1_000_000, entry_pause_us=2_000
+    ),
+}
+
+
+@pytest.mark.parametrize("name", RUNS)
+def test_nothing_is_lost_or_repeated_while_slots_move(name):
+    world = ShardedWorld(2, RUNS[name])
+    with differently_encoded():
+        world.run(20.0)
+    assert world.shard_rules.moves > 3
+    assert world.ledger.acknowledged > 10
+    assert world.ledger.undecided == 0
+    assert sum(client.repetitions for client in world.clients if isinstance(client, Repeater)) > 0
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", range(40))
+def test_nothing_goes_wrong_with_shards_whatever_fails(seed):
+    report = simulate(seed, 120.0, Conditions(shards=3))
+    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+
+
+def test_a_seed_says_all_that_happens_with_shards():
+    def trace():
+        world = ShardedWorld(1, MOVING._replace(pause_us=500_000, fault_mean_us=2_000_000))
+        world.run(1.0)
+        return world.events(), world.shard_rules.moves, world.ledger.acknowledged
+
+    assert trace() == trace()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MISTAKES)
+def test_the_simulator_finds_a_mistake_of_shards(name):
+    mistake = MISTAKES[name]
+    with mistake.plant():
+        failures = (simulate(seed, 1.0, mistake.conditions).failure for seed in range(SEEDS_MAX))
+        failure = next(filter(None, failures), None)
+    assert failure is not None
+    assert failure.reason.startswith(mistake.rules), f"{failure.reason}\n{failure.detail}"
