@@ -220,5 +220,5 @@ def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_p
     sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("*.h")
     assert names >= sources | {"setup.py", "README.md", "LICENSE", "clients/python/beside_server.py"}
     assert {name for name in names if name.endswith((".c", ".so"))} == set()
-    # The benchmark's client is the only C file that Cython does not generate.
-    assert tracked("*.c") == {"bench/apps/jobs.c"}
+    # These are the only C files that Cython does not generate.
+    assert tracked("*.c") == {"bench/apps/jobs.c", "tests/harness/frozen_clock.c"}
