@@ -92,7 +92,7 @@ def test_a_restore_to_any_moment_of_a_rebalance_has_each_key_once(tmp_path: Path
             cluster.rebalance(2)
             until_said(output, "shard 1: restorable")
             ctl(home, "move", "0-999", "--to", 1)
-            ctl(home, "move", "15000-15599", "--to", 0)
+            remove_shard_1(home)
             it.send_signal(signal.SIGTERM)
             assert it.wait(TIMEOUT_S) == 0, output.read_text()
         assert "all checksums match" in redan("backups", "verify", target)
@@ -102,10 +102,11 @@ def test_a_restore_to_any_moment_of_a_rebalance_has_each_key_once(tmp_path: Path
             "before": listed(target)["restorable"][0]["first_time"],
             "given": times_of(target, 0, "REDAN.SHARD.GIVE")[-2],
             "taken": times_of(target, 0, "REDAN.SHARD.PART")[-2],
+            "after": listed(target)["restorable_on_all_shards"],
         }
         for name, moment in moments.items():
             with restored_cluster(target, tmp_path / name, "--to-time", moment) as nodes:
-                assert len(nodes) == (1 if name == "before" else 2)
+                assert len(nodes) == (1 if name in ("before", "after") else 2)
                 assert sorted(key for node in nodes for key in keys_of(node)) == sorted(KEYS)
         # The copies ran beside the original, and have not touched it.
         assert sorted(key for node in cluster.nodes() for key in keys_of(node)) == sorted(KEYS)
@@ -148,7 +149,7 @@ def test_shards_that_are_restored_one_by_one_know_each_other_and_not_the_origina
     assert late.encode() in keys_of(other)
 
 
-@pytest.mark.parametrize("lost", [0, 1])
+@pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.nightly), 1])
 def test_a_shard_that_is_restored_alone_serves_only_if_its_epochs_agree(
     cluster: ShardProcesses, tmp_path: Path, lost: int
 ) -> None:
@@ -182,6 +183,18 @@ def test_a_shard_that_is_restored_alone_serves_only_if_its_epochs_agree(
         home = living if lost else node
         remove_shard_1(home)
         assert sorted(keys_of(home)) == sorted(KEYS)
+
+
+@pytest.mark.nightly
+def test_a_recovered_shard_serves_once_it_is_adopted(cluster: ShardProcesses) -> None:
+    (home, other), key = cluster.nodes(), cluster.key_on(1)
+    other.kill()
+    redan("recover", other.data_dir, "--name", other.name, "--yes")
+    other.launch()
+    until(lambda: "shard adopt" in str(answer_of(other, key)), "the refusal")
+    ctl(home, "adopt", endpoint_of(other), "--yes")
+    remove_shard_1(home)
+    assert sorted(keys_of(home)) == sorted(KEYS)
 
 
 def answer_of(node: NodeProcess, key: str) -> object:
