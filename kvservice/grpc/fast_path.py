@@ -54,6 +54,10 @@ def path_of(method: MethodDescriptor) -> bytes:
     return f"/{method.containing_service.full_name}/{method.name}".encode()
 
 
+def _is_too_late(reply: Reply) -> bool:
+    return type(reply) is ErrorReply and type(reply.cause) is DeadlinePassed
+
+
 class ResubmittedCalls(NamedTuple):
     """Resubmitted fast-path calls, with the interface of the compiled FastPathCalls."""
 
@@ -112,8 +116,9 @@ class CallBatch(CollectingSession[None]):
 
     def complete(self, _submission: None, replies: list[Reply]) -> None:
         """Answer the calls. Hot path."""
-        if type(replies[0]) is ErrorReply and type(replies[0].cause) is DeadlinePassed:
-            # The batch timed out before any command was started, so calls with time left can be retried.
+        if type(replies[0]) is ErrorReply and all(map(_is_too_late, replies)):
+            # The batch timed out before any command was started, so calls with time left can be retried. With shards,
+            # it may have timed out for one shard after another has applied its part.
             self._resubmit()
         else:
             try:
@@ -279,7 +284,9 @@ class FastPath:
     def take(self, calls: list[Call]) -> list[Call]:
         """Start the fast-path calls and return all others. Hot path."""
         config = self.backend.config
-        if self.backend.connections.checks_each_command:
+        connections = self.backend.connections
+        # A batch is answered as a whole, so a shard that cannot be reached would hold up the calls for all others.
+        if connections.checks_each_command or (connections.is_sharded and connections.this_node.shard_map.problems):
             return calls
         rules = (config.requirepass, config.protected_mode, self.backend.replica.this_node.rights.version)
         if rules != self._rules:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import threading
+from urllib.request import urlopen
 
 import grpc
 import redis
 
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.shard_processes import ShardProcesses
+from tests.kvservice.http.api.calling import url_of
 
 KEYS = [f"key{number}" for number in range(40)]
 
@@ -26,7 +28,8 @@ def test_clients_from_before_the_shards_see_no_error_and_lose_no_write(tmp_path)
                 rounds.append(set(pipeline.execute(raise_on_error=False)))
 
         def pop(key: str) -> None:
-            popped.append(redis.Redis(*node.addresses["resp"], socket_timeout=120).blpop([f"{{{key}}}list"], 0))
+            with redis.Redis(*node.addresses["resp"], socket_timeout=120) as client:
+                popped.append(client.blpop([f"{{{key}}}list"], 0))
 
         threads = [threading.Thread(target=pop, args=[key], daemon=True) for key in KEYS[:8]]
         for thread in (*threads, counting := threading.Thread(target=count, daemon=True)):
@@ -57,6 +60,11 @@ def test_clients_from_before_the_shards_see_no_error_and_lose_no_write(tmp_path)
             for value in (b"first", b"on the fast path"):
                 stub.Set(kv_pb2.SetRequest(key=far.encode(), value=value), timeout=60)
                 assert stub.Get(kv_pb2.GetRequest(key=far.encode()), timeout=60).value == value
+            batch = [kv_pb2.Command(args=[b"INCR", key.encode()]) for key in KEYS]
+            [response] = stub.Pipeline(iter([kv_pb2.PipelineRequest(commands=batch)]), timeout=60)
+            assert {reply.integer for reply in response.values} == {len(rounds) + 1}
+        with urlopen(f"{url_of(node)}/v1/key?key={far}", timeout=60) as response:
+            assert b"on the fast path" in response.read()
         with grpc.insecure_channel(cluster[1].leader().grpc_endpoint) as channel:
             stub = kv_pb2_grpc.KVServiceStub(channel)
             holder, waiter = (stub.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl={"seconds": 600})).lease_id for _ in "12")

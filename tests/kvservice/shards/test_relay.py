@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.shard_plans import GOAL
-from kvservice.errors import Moved, ShuttingDown
+from kvservice.errors import DeadlinePassed, Moved, ShuttingDown
+from kvservice.grpc.fast_path import CallBatch
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
@@ -281,6 +283,38 @@ def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Clust
         client.node.replica.connections.submit(client.session, [command], None)
         assert client() == [1]
         cluster.move(b=number)
+
+
+def test_a_script_runs_with_the_rights_and_the_database_of_its_caller(cluster: Cluster) -> None:
+    client = cluster.client(2)
+    assert cluster.client()("ACL SETUSER reader on nopass ~* +@all -set", seconds=1) == [OK]
+    client("AUTH reader x", "SELECT 4", "INCR b")
+    replies = client("EVAL return(redis.call('GET',KEYS[1])) 1 b", "EVAL return(redis.call('SET',KEYS[1],2)) 1 b")
+    assert replies == [b"1", "ERR"]
+    assert client("SET b 3", "GET b") == ["NOPERM", b"1"]
+    assert cluster.by_number[1].machine.databases[4].get(b"b") == 1
+
+
+def test_a_full_shard_refuses_only_the_writes_to_its_own_keys(cluster: Cluster) -> None:
+    cluster.home.replica.status.maxmemory = 1
+    cluster.home.replica.make_room = lambda *_: False
+    assert cluster.client()("SET a 1", "SET b 1") == cluster.client(2)("SET a 1", "SET b 1") == ["OOM", OK]
+
+
+def test_nothing_is_sent_after_the_deadline_of_a_call(cluster: Cluster) -> None:
+    client, status = cluster.client(), cluster.by_number[1].replica.status
+    client.session.due_s, status.refusal = cluster.home.now_s + 0.2, ShuttingDown()
+    assert client("SET b 1", "SET c 1", seconds=0.5) == [DeadlinePassed.resp_prefix, OK]
+    status.refusal = None
+    assert cluster.client()("GET b", seconds=0.5) == [None]
+
+
+def test_a_grpc_batch_that_one_shard_has_applied_is_not_submitted_again() -> None:
+    batch = Mock()
+    CallBatch.complete(batch, None, [ErrorReply(DeadlinePassed()), OK])
+    assert not batch._resubmit.called
+    CallBatch.complete(batch, None, [ErrorReply(DeadlinePassed())] * 2)
+    assert batch._resubmit.called
 
 
 def test_long_messages_go_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
