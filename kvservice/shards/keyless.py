@@ -80,7 +80,7 @@ class _InTurn:
     """One command on its way through some shards."""
 
     def __init__(self, relay: Relay, session: Session, name: str, args: Args, shards: list[int]) -> None:
-        self._ask = lambda shard: relay.ask(shard, session, [args], self._answered)
+        self._ask: Callable[[int], None] = lambda shard: relay.ask(shard, session, [args], self._answered)
         self._name = name
         self._shards = shards
         self._replies: list[Reply] = []
