@@ -76,6 +76,8 @@ class Listener:
         if key in self.interest.keys[0] or key.startswith(b"{zset}1"):
             self.changed_keys.add(key)
 
+    expired_removed = changed
+
     def is_affected_by(self, value):
         return type(value) in COLLECTIONS
 
