@@ -92,6 +92,12 @@ UNLIKE_REDIS = [
     "XINFO STREAM stream FULL COUNT 0",
     f"MSETEX {SIZE} {PAIRS} PX 5000",
     f"MSETEX {SIZE} {PAIRS.replace('m', 'new')} NX KEEPTTL",
+    *(f"{name} hash 4000000000 FIELDS {SIZE} {NAMES}" for name in ("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT")),
+    *(f"{start} FIELDS {SIZE} {NAMES}" for start in ("HPERSIST hash", "HGETEX hash PX 5000", "HGETDEL hash")),
+    f"HSETEX hash PX 5000 FIELDS {SIZE} {PAIRS}",
+    f"XDELEX stream DELREF IDS {SIZE - 1} {IDS}",
+    f"XACKDEL stream busy DELREF IDS {SIZE - 1} {IDS}",
+    f"XNACK stream busy FAIL IDS {SIZE - 1} {IDS}",
 ]
 """The same, with chance or times in the reply, or unknown to Redis 7.0."""
 
