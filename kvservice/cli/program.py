@@ -147,11 +147,14 @@ def simulate(
     trace: Annotated[
         int, typer.Option("--trace", metavar="LINES", min=0, max=300, help="Number of events to show for a failed run.")
     ] = 60,
+    shards: Annotated[
+        int, typer.Option("--shards", metavar="N", min=1, max=8, help="Number of shards, between which slots move.")
+    ] = 1,
 ) -> None:
     """Run a cluster with simulated time, disks, network and faults; exit code 1 if it violates a guarantee."""
     from kvservice.cli.simulate import simulate_command
 
-    raise typer.Exit(simulate_command(seed, hours, runs, trace))
+    raise typer.Exit(simulate_command(seed, hours, runs, trace, shards))
 
 
 @config_app.command("print", context_settings=_TAKES_SETTINGS, add_help_option=False)

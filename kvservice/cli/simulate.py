@@ -19,7 +19,7 @@ SEED_MAX: Final = 1_000_000_000
 """Upper bound of random seeds, which keeps them short enough to type."""
 
 
-def simulate_command(seed: int | None, hours: float, runs: int, trace_lines: int, shards: int = 1) -> int:
+def simulate_command(seed: int | None, hours: float, runs: int, trace_lines: int, shards: int) -> int:
     """Run consecutive seeds from ``seed``, each for ``hours`` simulated hours, and return the exit code."""
     first = randbelow(SEED_MAX) if seed is None else seed
     reports: list[Report] = []

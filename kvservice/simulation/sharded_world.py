@@ -50,6 +50,8 @@ CHUNK_BYTES: Final = 100
 """Small, so that a parcel of a few keys has several parts."""
 RELAYED_SHARE: Final = 0.7
 REMEMBERED_CALLS: Final = 60
+BURST_US: Final = 30_000
+BURST_DISK_FACTOR: Final = 200
 CUT_US: Final = (50_000, 700_000, 6 * SECOND_US)
 
 
@@ -79,6 +81,8 @@ class ShardProcess(Process):
     ) -> None:
         if commands[0][0] in (GIVE, PART, FORGET):
             self._shard.calls.append([[*args] for args in commands])
+        if commands[0][0] == GIVE:
+            self._whole.before_give(self._shard)
         self._ask(db, commands, answered, session)
 
     def ask(self, commands: list[Args]) -> None:
@@ -238,6 +242,16 @@ class ShardedWorld(Shard):
                 self.count(kind)
                 self.trace("fault: %s", kind)
 
+    def before_give(self, source: Shard) -> None:
+        """Send many requests while GIVE is in the log but not applied, so that they are admitted too late."""
+        if self._has_faults and "burst in a move" in self._shard_faults and self.random.random() < 0.5:
+            self.count("burst in a move")
+            for host in source.members():
+                host.disk_factor = BURST_DISK_FACTOR
+                self.clock.after(BURST_US, setattr, host, "disk_factor", 1)
+            self._set_pause(BURST_US // 10)
+            self.clock.after(BURST_US, self._calm)
+
     def parcel_given(self, source: Shard) -> None:
         """Inject the faults that can do harm only while a parcel is on its way, which is a few milliseconds."""
         kinds = self._shard_faults if self._has_faults else []
@@ -343,4 +357,6 @@ SHARD_FAULTS: Final[dict[str, Callable[[ShardedWorld], bool]]] = {
     "kill in a move": kill_in_a_move,
     "transfer in a move": lambda world: FAULTS["transfer"](world.random.choice(world.shards)),
     "late step": repeat_a_step,
+    "burst in a move": lambda _world: False,
 }
+"""Injected at random times. The last three are also, or only, injected by a move (`ShardedWorld.before_give`, …)."""

@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from kvservice.commands.internal import shard_moves
 from kvservice.dispatch.scripts import runs
+from kvservice.shards import relay
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
 from kvservice.simulation.conditions import Conditions
@@ -67,12 +68,11 @@ class Mistake(NamedTuple):
     conditions: Conditions = MOVING
 
 
+RACING = MOVING._replace(nodes=3, faults=("burst in a move",), pause_us=200_000)
 LOST = ("only own keys", "linearizability", "equal states", "a request id counts once")
 MISTAKES: Final = {
-    "checks ownership only at admission": Mistake(
-        lambda: _unchecked_in(machine), LOST, MOVING._replace(faults=("slow disk",))
-    ),
-    "runs a script unchecked": Mistake(lambda: _unchecked_in(runs), LOST, MOVING._replace(faults=("slow disk",))),
+    "checks ownership only at admission": Mistake(lambda: _unchecked_in(machine), LOST, RACING),
+    "runs a script unchecked": Mistake(lambda: _unchecked_in(runs), LOST, RACING),
     "takes a parcel whatever its epoch": Mistake(
         lambda: rewritten(shard_moves._add_part, "table.epochs[slot] >= epoch", "table.owns(slot)"),
         ("one owner",),
@@ -107,5 +107,10 @@ MISTAKES: Final = {
     ),
     "forgets a parcel before the time at which it was taken": Mistake(
         lambda: rewritten(shard_moves._forget, "_is_early(context, table, int(args[3]))", "False"), ("time of a move",)
+    ),
+    "relays a write again when its link has ended": Mistake(
+        lambda: patch.object(relay, "_is_repeatable", lambda _command: True),
+        ("linearizability", "order within a slot"),
+        MOVING._replace(faults=("reset between shards", "slow disk"), fault_mean_us=100_000, pause_us=20_000),
     ),
 }

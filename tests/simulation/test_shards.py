@@ -58,3 +58,11 @@ def test_the_simulator_finds_a_mistake_of_shards(name):
         failure = next(filter(None, failures), None)
     assert failure is not None
     assert failure.reason.startswith(mistake.rules), f"{failure.reason}\n{failure.detail}"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("conditions", dict.fromkeys(mistake.conditions for mistake in MISTAKES.values()))
+def test_the_same_runs_pass_without_the_mistakes(conditions):
+    with differently_encoded():
+        failure = simulate(0, 1.0, conditions).failure
+    assert failure is None, f"{failure.reason}\n{failure.detail}"

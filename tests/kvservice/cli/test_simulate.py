@@ -8,6 +8,7 @@ import pytest
 
 from kvservice.cli.program import run_command
 from tests.simulation.planted_bugs import PLANTED_BUGS
+from tests.simulation.planted_in_shards import MISTAKES
 
 
 def test_a_run_is_reported_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
@@ -54,3 +55,9 @@ def test_a_defect_that_is_no_broken_rule_is_shown_with_its_traceback(
 def test_bad_usage_is_refused(capsys: pytest.CaptureFixture[str], option: str, value: str) -> None:
     assert run_command(["simulate", option, value]) == 2
     assert f"Invalid value for '{option}'" in capsys.readouterr().err
+
+
+def test_a_run_with_shards_that_fails_names_them_in_the_command_that_replays_it(capsys):
+    with MISTAKES["retires a shard on its own word"].plant():
+        assert run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "9", "--shards", "2"]) == 1
+    assert capsys.readouterr().err.endswith("--hours 0.01 --shards 2\n")
