@@ -48,7 +48,7 @@ OWNED_ENDINGS = ("_addr",)
 # Where certificates lie follows from peerTls and clientTls, whose secrets the chart mounts.
 FILES = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca", "tls_cert", "tls_key", "tls_ca")
 # The parts of values.yaml that have grown since the first release; see redan.addDefaults in templates/_names.tpl.
-GROWN = ("peerTls", "clientTls", "users", "console", "service", "backup", "restore")
+GROWN = ("shards", "removeShards", "peerTls", "clientTls", "users", "console", "service", "backup", "restore")
 # Whole numbers beyond this lose digits on their way through YAML's floats.
 EXACT_MAX = 2**53 - 1
 

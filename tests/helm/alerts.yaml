@@ -115,3 +115,17 @@ tests:
           - {labels: '{alertname="RedanSlow",namespace="bad"}', value: 1}
           - {labels: '{alertname="RedanBackupOld",namespace="bad"}', value: 1}
           - {labels: '{alertname="RedanPeerCertificateEnds",namespace="bad"}', value: 1}
+  # One shard has no leader. The leader of the other must not hide that.
+  - interval: 1m
+    input_series:
+      - {series: 'redan_raft_has_leader{namespace="n",job="j",pod="a",shard="0"}', values: "1x20"}
+      - {series: 'redan_raft_has_leader{namespace="n",job="j",pod="s",shard="1"}', values: "0x20"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: RedanNoLeader
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, shard: "1", severity: critical}
+            exp_annotations:
+              summary: Redan in n has no leader
+              description: No node of j knows a leader, so commands fail. Is a majority of the nodes running, and can they reach each other?
+              runbook: "#the-majority-is-lost"

@@ -125,7 +125,7 @@ def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
 
 def node_files(*options: str) -> dict[str, str]:
     """Return the files in a node's /etc/redan, as the kubelet would project them."""
-    pod = one("StatefulSet", *options)["spec"]["template"]
+    pod = next(found for found in manifests(*options) if found["kind"] == "StatefulSet")["spec"]["template"]
     (volume,) = [volume for volume in pod["spec"]["volumes"] if volume["name"] == "settings"]
     files = {}
     for source in volume["projected"]["sources"]:

@@ -183,6 +183,7 @@ class PodSet:
         self._folder = folder
         self._stateful_set = one("StatefulSet", *options)
         self._files = node_files(*options)
+        self._options = options
         self.domain = f"{self._stateful_set['spec']['serviceName']}.shop.svc.cluster.local"
         self.pods: list[Pod] = []
         # So that two tests at one time have addresses of their own.
@@ -200,6 +201,8 @@ class PodSet:
         services = self.domain.partition(".")[2]
         lines += [f"{self._network}.{ordinal + 1} {name}.{services}." for ordinal, name in enumerate(names)]
         lines += [f"{self._network}.{ordinal + 1} {self.domain}" for ordinal in range(3)]
+        for suffix in (self.domain, f"{services}."):
+            lines.append(f"{self._network}.{PODS_MAX + 1} {RELEASE}-redan-s1-0.{suffix}")
         lines.append(f"{self._network}.1 {RELEASE}-redan")  # the service, as if it always chose the first pod
         (self._folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines]) + "\n")
         return self
@@ -217,6 +220,14 @@ class PodSet:
             address = f"{self._network}.{ordinal + 1}"
             self.pods.append(Pod(self._stateful_set, f"{RELEASE}-redan-{ordinal}", address, self._folder))
             self.pods[-1].start()
+
+    def add_shard(self) -> Pod:
+        """Do what Kubernetes does with shards=2 in a release of single nodes."""
+        (self._folder / "etc" / "shards").write_text("2")
+        stateful_set = one("StatefulSet", *self._options, "--set", "shards=2", ends="-s1")
+        self.pods.append(Pod(stateful_set, f"{RELEASE}-redan-s1-0", f"{self._network}.{PODS_MAX + 1}", self._folder))
+        self.pods[-1].start()
+        return self.pods[-1]
 
     def wait_until_ready(self) -> None:
         """Wait until every pod is ready."""

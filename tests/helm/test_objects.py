@@ -37,7 +37,7 @@ def test_scaling_replaces_no_pod() -> None:
     assert (three["spec"]["replicas"], five["spec"]["replicas"]) == (3, 5)
     assert three["spec"]["template"] == five["spec"]["template"]
     assert three["spec"]["volumeClaimTemplates"] == five["spec"]["volumeClaimTemplates"]
-    assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5"}
+    assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5", "shards": "1"}
 
 
 def test_other_settings_do_replace_the_pods() -> None:
@@ -96,16 +96,18 @@ def test_each_possible_node_has_an_alias_whose_address_never_changes(value: str,
 
 def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
     for name in CI_FILES:
-        nodes = one("StatefulSet", *ci_options(name))
+        objects = manifests(*ci_options(name))
         pods = [
             nodes["spec"]["template"]["metadata"]["labels"] | {POD_NAME: f"{nodes['metadata']['name']}-{ordinal}"}
+            for nodes in objects
+            if nodes["kind"] == "StatefulSet"
             for ordinal in range(7)
         ]
-        for manifest in manifests(*ci_options(name)):
+        for manifest in objects:
             if manifest["kind"] == "Service":
                 led_to = [labels for labels in pods if manifest["spec"]["selector"].items() <= labels.items()]
                 assert led_to == ([pod for pod in pods if pod[POD_NAME] == manifest["metadata"]["name"]] or pods)
-                others = [found for found in manifests(*ci_options(name)) if found["kind"] in ("Pod", "Job")]
+                others = [found for found in objects if found["kind"] in ("Pod", "Job")]
                 for other in others:
                     theirs = other.get("metadata", {})["labels"]
                     assert not manifest["spec"]["selector"].items() <= theirs.items()
@@ -113,7 +115,7 @@ def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
 
 def test_ports_have_names_that_say_their_protocol() -> None:
     ports = {port["name"]: port["containerPort"] for port in node()["ports"]}
-    assert ports == {"resp": 6379, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
+    assert ports == {"resp": 6379, "cluster": 6390, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
     clients = {port["name"]: port for port in one("Service", ends="keys-redan")["spec"]["ports"]}
     assert set(clients) == {"resp", "grpc-client"}
     assert clients["grpc-client"]["appProtocol"] == "kubernetes.io/h2c"
@@ -160,8 +162,8 @@ def test_every_pod_is_restricted() -> None:
         assert (pod["runAsNonRoot"], pod["runAsUser"], pod["runAsGroup"], pod["fsGroup"]) == (True, 10001, 10001, 10001)
         assert pod["seccompProfile"] == {"type": "RuntimeDefault"}
         assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec)
-        (container,) = spec["containers"]
-        assert all(first["securityContext"] == container["securityContext"] for first in spec.get("initContainers", ()))
+        container, *others = *spec["containers"], *spec.get("initContainers", ())
+        assert all(other["securityContext"] == container["securityContext"] for other in others)
         assert container["securityContext"]["allowPrivilegeEscalation"] is False
         assert container["securityContext"]["readOnlyRootFilesystem"] is True
         assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}

@@ -19,7 +19,8 @@ def secrets_of(*options: str) -> dict[str, str]:
 @pytest.mark.parametrize("name", CI_FILES)
 def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str) -> None:
     options = ci_options(name)
-    opened = {port["name"] for port in pod_spec_of(one("StatefulSet", *options))["containers"][0]["ports"]}
+    nodes = next(found for found in manifests(*options) if found["kind"] == "StatefulSet")
+    opened = {port["name"] for port in pod_spec_of(nodes)["containers"][0]["ports"]}
     for manifest in manifests(*options):
         spec = manifest.get("spec", {})
         assert {port["targetPort"] for port in spec.get("ports", ())} <= opened

@@ -28,6 +28,10 @@ class ReplyError(Exception):
     pass
 
 
+def encoded(words):
+    return (f"*{len(words)}\r\n" + "".join(f"${len(word.encode())}\r\n{word}\r\n" for word in words)).encode()
+
+
 class Connection:
     def __init__(self, host, password, timeout=TIMEOUT_SECONDS):
         self.socket = socket.create_connection((host, PORT), timeout)
@@ -43,9 +47,13 @@ class Connection:
         self.socket.close()
 
     def call(self, *words):
-        request = f"*{len(words)}\r\n" + "".join(f"${len(word.encode())}\r\n{word}\r\n" for word in words)
-        self.socket.sendall(request.encode())
+        self.socket.sendall(encoded(words))
         return self.read()
+
+    def get_all(self, keys):
+        # Not MGET, whose keys must share a slot once there are shards.
+        self.socket.sendall(b"".join(encoded(("GET", key)) for key in keys))
+        return [self.read() for _ in keys]
 
     def read(self):
         line = self.file.readline().decode()
@@ -103,7 +111,7 @@ def read(hosts, password, keys):
     for name, host in hosts.items():
         batches = (keys[start : start + KEYS_AT_ONCE] for start in range(0, len(keys), KEYS_AT_ONCE))
         with closing(Connection(host, password, timeout=60)) as connection:
-            values = [value for batch in batches for value in connection.call("MGET", *batch)]
+            values = [value for batch in batches for value in connection.get_all(batch)]
         missing[name] = [key for key, value in zip(keys, values, strict=True) if key != value]
     return missing
 

@@ -17,6 +17,7 @@ STEPS = {}
 GROW_TO_FIVE, SHRINK_TO_THREE = documented("Grow and shrink")
 _, RECOVER = documented("Recover from a lost majority")
 ADD_PASSWORD, DROP_PASSWORD, CHANGE_SECRET, TURN_ON_TLS, CHANGE_CA = documented("Rotate credentials")
+ADD_SHARD, REMOVE_SHARD = documented("Shards")
 BACK_UP, _, RESTORE = documented("Back up and restore")
 
 
@@ -237,6 +238,33 @@ def other_namespace(drill: Drill) -> None:
     with drill.under_writes("serve from copies of the volumes in another namespace"):
         # The leader records one address a second.
         wait_until(lambda: (status := new.status()) and old.namespace.name not in json.dumps(status), "new addresses")
+
+
+@step
+def shards(drill: Drill) -> None:
+    release = drill.running(3)
+    ctl = "kubectl exec keys-redan-0 -- redan ctl shard {} --password-file /run/secrets/redan/password"
+
+    def slots_by_shard() -> list[int]:
+        listed = json.loads(release.namespace.run(ctl.format("list --output json")))
+        expect(listed["is_done"], f"Helm has returned, but the plan is not done: {listed}")
+        return [sum(it["last"] + 1 - it["first"] for it in shard["slots"]) for shard in listed["shards"]]
+
+    before = containers_of(release)
+    with drill.under_writes("a second shard is refused before `shard prepare`"):
+        expect_refusal(release, "--set shards=2")
+    with drill.under_writes("add a shard"):
+        release.follow(ADD_SHARD)
+    expect(slots_by_shard() == [8192, 8192], "the two shards do not have half of the slots each")
+    with drill.under_writes("going back is refused without removeShards"):
+        expect_refusal(release, "--set shards=1")
+    with drill.under_writes("remove the shard"):
+        release.follow(REMOVE_SHARD)
+        wait_until(lambda: not release.namespace.get(f"pods {NODES}-s1")["items"], "the shard's pods to go")
+    expect(slots_by_shard() == [16384, 0], "shard 0 does not have all slots again")
+    expect(containers_of(release) == before, "changing the number of shards restarted a node of shard 0")
+    release.namespace.run("kubectl get pvc data-keys-redan-s1-0")
+    release.namespace.run(ctl.format("prepare --undo"))
 
 
 @step

@@ -1,9 +1,10 @@
-# Alerts on the metrics of a node. `runbook` is an anchor of docs/trouble.md. One release is one (namespace, job).
+# Alerts on the metrics of a node. `runbook` is an anchor of docs/trouble.md. One Raft group is one (namespace, job, shard);
+# nodes have the label `shard` only once their cluster is prepared for shards.
 groups:
   - name: redan
     rules:
       - alert: RedanNoLeader
-        expr: max by (namespace, job) (redan_raft_has_leader) == 0
+        expr: max by (namespace, job, shard) (redan_raft_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -13,9 +14,9 @@ groups:
       - alert: RedanQuorumAtRisk
         # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
         expr: >-
-          (max by (namespace, job) (redan_cluster_may_fail)
-          or sum by (namespace, job) (redan_raft_peer_active) - floor(max by (namespace, job) (redan_raft_voters) / 2))
-          <= 0 and max by (namespace, job) (redan_raft_voters) > 1
+          (max by (namespace, job, shard) (redan_cluster_may_fail)
+          or sum by (namespace, job, shard) (redan_raft_peer_active) - floor(max by (namespace, job, shard) (redan_raft_voters) / 2))
+          <= 0 and max by (namespace, job, shard) (redan_raft_voters) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -23,7 +24,7 @@ groups:
           description: The leader of {{ $labels.job }} reaches only a bare majority. If one more node fails, the cluster is unavailable.
           runbook: "#one-node-is-down"
       - alert: RedanLeaderFlapping
-        expr: max by (namespace, job) (increase(redan_raft_term[15m])) > 4
+        expr: max by (namespace, job, shard) (increase(redan_raft_term[15m])) > 4
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -31,7 +32,7 @@ groups:
           description: "{{ $value | humanize }} elections in 15 minutes. Check for slow disks, CPU starvation, and an election_timeout_ms that is too short for the network."
           runbook: "#what-you-see"
       - alert: RedanFollowerLags
-        expr: max by (namespace, job, peer) (redan_raft_peer_lag_entries) > 10000
+        expr: max by (namespace, job, shard, peer) (redan_raft_peer_lag_entries) > 10000
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -47,7 +48,7 @@ groups:
           description: Its disk lost acknowledged entries, and it cannot vote until it has caught up.
           runbook: "#a-disk-is-lost-or-a-directory-was-deleted"
       - alert: RedanDiverged
-        expr: max by (namespace, job, peer) (redan_state_divergence) == 1
+        expr: max by (namespace, job, shard, peer) (redan_state_divergence) == 1
         for: 0m
         labels: {severity: critical}
         annotations:
@@ -124,7 +125,7 @@ groups:
           description: It expires in {{ $value | humanizeDuration }}. After that, the nodes cannot reconnect to each other.
           runbook: "#a-certificate-ends"
       - alert: RedanMemberDown
-        expr: min by (namespace, job, peer) (redan_member_silent_seconds) > 0
+        expr: min by (namespace, job, shard, peer) (redan_member_silent_seconds) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -140,7 +141,7 @@ groups:
           description: Only {{ $value | humanize1024 }}B are free. A full disk stops the node.
           runbook: "#disk-full"
       - alert: RedanSlow
-        expr: max by (namespace, job) (redan_alarms{alarm="slow"}) > 0
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="slow"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -148,10 +149,34 @@ groups:
           description: The console and `redan ctl status` of {{ $labels.job }} name the likely cause.
           runbook: "#it-is-slow"
       - alert: RedanBackupOld
-        expr: max by (namespace, job) (redan_alarms{alarm="backup_old"}) > 0
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="backup_old"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Redan in {{ $labels.namespace }} has no recent backup
           description: The last backup of {{ $labels.job }} is more than 26 hours old.
           runbook: "#the-last-backup-is-old"
+      - alert: RedanSlotsOnTheirWay
+        expr: max by (namespace, job) (redan_alarms{alarm="outbox"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Slots of {{ $labels.job }} have not arrived at their new shard
+          description: Their keys are unavailable until the target shard takes them. `redan ctl shard list` says why it does not.
+          runbook: "#slots-do-not-move"
+      - alert: RedanPlanStuck
+        expr: max by (namespace, job) (redan_alarms{alarm="plan_stuck"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The shards of {{ $labels.job }} make no progress
+          description: No slot has moved although the plan is not done. `redan ctl shard list` says why.
+          runbook: "#slots-do-not-move"
+      - alert: RedanShardUnreachable
+        expr: max by (namespace, job) (redan_alarms{alarm="shard_unreachable"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A shard of {{ $labels.job }} is unreachable
+          description: Commands for its keys fail. `redan ctl shard list` names it.
+          runbook: "#a-shard-is-unreachable"

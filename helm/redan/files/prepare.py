@@ -3,8 +3,10 @@
 Guarantees: nothing is changed unless all of these hold; otherwise the exit code is 1, with the reason:
     - this image accepts the new settings, and the nodes accept the new credentials;
     - if pods go, a leader answers, and enough of the pods that stay are ready voters;
-    - replacing the pods one at a time keeps a majority that exists now.
-    Then the nodes of the pods that go are removed, one at a time, and every pod that stays or comes is made a member.
+    - replacing the pods one at a time keeps a majority that exists now;
+    - for more shards, the cluster is prepared; for fewer, each that goes is retired, or its removal is confirmed.
+    Then the shards that go are drained. In each that stays, the nodes of the pods that go are removed, one at a time,
+    and every pod that stays or comes is made a member.
     The steps follow from the members and the new number of pods alone, so the next run completes or undoes a run that
     was interrupted, or whose upgrade failed later.
 Leaves to the caller: stopping and starting pods. New members become voters by themselves (promote_learners). Arguments
@@ -17,7 +19,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,7 +36,7 @@ Node = dict[str, Any]  # a node in the output of `redan ctl status`
 
 @dataclass(frozen=True)
 class Release:
-    """The pods of the revision that Helm is about to apply."""
+    """The pods of one shard, in the revision that Helm is about to apply."""
 
     name: str
     domain: str
@@ -43,6 +45,10 @@ class Release:
     def pod(self, ordinal: int) -> str:
         """Return the name of a pod and of its node."""
         return f"{self.name}-{ordinal}"
+
+    def shard(self, number: int) -> "Release":
+        """Return the pods of a shard, given those of shard 0."""
+        return Release(f"{self.name}-s{number}", self.domain, self.replicas) if number else self
 
     def ordinal(self, node: Node) -> int:
         """Return the ordinal of a node's pod; -1 for a member that runs outside the release."""
@@ -149,9 +155,8 @@ def check_settings(text: str) -> None:
 class Cluster:
     """The running nodes, through `redan ctl`."""
 
-    def __init__(self, release: Release, port: int, options: Sequence[str]) -> None:
-        # Not by the names of pods: DNS would remember that those of new pods do not exist, which delays their start.
-        self._endpoints = [f"--endpoint={address}:{port}" for address in addresses_of(release.domain)]
+    def __init__(self, hosts: Sequence[str], port: int, options: Sequence[str]) -> None:
+        self.endpoints = [f"--endpoint={address}:{port}" for host in hosts for address in addresses_of(host)]
         self._options = options
         self.leader = ""
         self.members: list[Node] = []
@@ -161,9 +166,9 @@ class Cluster:
         deadline = time.monotonic() + DNS_SECONDS
         self.leader, self.members = "", []
         attempts = 0
-        while self._endpoints:
+        while self.endpoints:
             # The exit code says that some node has a problem, which is for this program to judge.
-            asked = redan("ctl", "status", "--output=json", *self._endpoints, *self._options)
+            asked = redan("ctl", "status", "--output=json", *self.endpoints, *self._options)
             if not asked.stdout:
                 print(f"no node answers: {asked.stderr.strip()}", file=sys.stderr)
                 return
@@ -173,17 +178,68 @@ class Cluster:
                 return
             attempts += 1
             is_expected = any(node.get("leader") for node in status["nodes"])
-            if time.monotonic() > deadline or (attempts >= len(self._endpoints) and not is_expected):
+            if time.monotonic() > deadline or (attempts >= len(self.endpoints) and not is_expected):
                 return
             # The first node to answer decides which cluster is meant, and one that is still joining knows none.
-            self._endpoints.append(self._endpoints.pop(0))
+            self.endpoints.append(self.endpoints.pop(0))
             time.sleep(POLL_SECONDS)
 
     def change(self, *words: str) -> str:
         """Run a command of `redan ctl`; return its complaint, "" if it succeeded."""
         print(*words, flush=True)
-        done = redan("ctl", *words, f"--timeout={DNS_SECONDS}", *self._endpoints, *self._options)
+        done = redan("ctl", *words, f"--timeout={DNS_SECONDS}", *self.endpoints, *self._options)
         return f"redan ctl {' '.join(words)} failed: {done.stderr.strip()}" if done.returncode else ""
+
+
+def shards_refusal(states: dict[int, str] | None, before: int | None, after: int, confirmed: Collection[int]) -> str:
+    """Return why the number of shards must not change; "" if it may.
+
+    `states` has the state of each shard in the plan, or is None if shard 0 has no leader. `before` is None if the
+    installed chart is one without shards.
+    """
+    keep = f"Keep shards={before or 1} (helm upgrade --reuse-values)"
+    if states is None:
+        is_same = after == (before or 1)
+        return "" if is_same else f"shards={after} needs a leader of shard 0. {keep} until the cluster works"
+    if after > 1 and before is None:
+        return f"the services would lose the pods of the earlier chart. {keep}, and add shards in an upgrade of its own"
+    if after > (before or 1) and not states:
+        return f"shards={after} needs `redan ctl shard prepare` first: see 'Shards' in the chart's README. {keep}"
+    if unconfirmed := [number for number in in_use(states, after, before or 1) if number not in confirmed]:
+        numbers = ",".join(map(str, unconfirmed))
+        return (
+            f"shards={after} would stop shard {numbers}, which may own slots. {keep}. To move its slots away and stop "
+            f"it, add --set 'removeShards={{{numbers}}}'. Before a rollback, run `redan ctl shard remove` yourself"
+        )
+    return ""
+
+
+def in_use(states: dict[int, str], first: int, end: int) -> list[int]:
+    """Return the shards in a range of numbers that may own slots."""
+    return [number for number in range(first, end) if states.get(number) in ("active", "leaving")]
+
+
+def shard_states(options: Sequence[str]) -> dict[int, str]:
+    """Return the state of each shard in the plan. Exits if the node cannot be asked."""
+    asked = redan("ctl", "shard", "list", "--output=json", *options)
+    if asked.returncode:
+        sys.exit(f"redan ctl shard list failed: {asked.stderr.strip()}")
+    return {shard["number"]: shard["state"] for shard in json.loads(asked.stdout)["shards"]}
+
+
+def drain(numbers: Sequence[int], options: Sequence[str]) -> None:
+    """Move all slots away from some shards, however long it takes. Exits unless they are retired then."""
+    command = ["redan", "ctl", "shard", "remove", *map(str, numbers), *options]
+    if subprocess.run(command, check=False).returncode:
+        sys.exit("the shards are not drained, so their pods stay. The move goes on; see `redan ctl shard list`")
+    states = shard_states(options)
+    if left := [number for number in numbers if states.get(number) != "retired"]:
+        sys.exit(f"shard {left[0]} is not retired, so its pods stay; see `redan ctl shard list`")
+
+
+def number_in(file: Path) -> int | None:
+    """Return a number of the installed revision; None if it has none."""
+    return int(file.read_text()) if file.exists() else None
 
 
 def members_of(status: dict[str, Any]) -> list[Node]:
@@ -226,22 +282,49 @@ def main() -> None:
     parser.add_argument("--replicas", type=int, help="number of pods afterwards")
     parser.add_argument("--replicas-file", type=Path, help="file with the number of pods so far, if there are any")
     parser.add_argument("--port", type=int, help="gRPC port of the nodes")
+    parser.add_argument("--shards", type=int, default=1, help="number of shards afterwards")
+    parser.add_argument("--remove-shards", default="", help="shards that may be drained, with commas")
     arguments, for_ctl = parser.parse_known_args()
     if REFUSAL.exists():
         sys.exit(REFUSAL.read_text(encoding="utf-8"))
     check_settings(arguments.settings)
     if not arguments.name:
         return
-    release = Release(arguments.name, arguments.domain, arguments.replicas)
-    cluster = Cluster(release, arguments.port, for_ctl)
-    cluster.refresh()
-    if not cluster.leader:
-        # The cluster is down, which this upgrade may repair, or the new values have other credentials than the nodes.
-        before = int(arguments.replicas_file.read_text()) if arguments.replicas_file.exists() else 0
-        sys.exit(leaderless_refusal(release, before) or 0)
-    if reason := shrink_refusal(release, cluster.members) or rollout_refusal(release, cluster.members):
-        sys.exit(reason)
-    change_members(release, cluster)
+    home = Release(arguments.name, arguments.domain, arguments.replicas)
+    replicas = number_in(arguments.replicas_file) or 0
+    shards = number_in(arguments.replicas_file.with_name("shards"))
+    clusters = {}
+    for release in map(home.shard, range(min(shards or 1, arguments.shards))):
+        # The service has the pods of all shards. Otherwise it is better than their names: DNS would remember that
+        # those of pending pods do not exist, which delays their start.
+        pods = [f"{release.pod(ordinal)}.{release.domain}" for ordinal in range(replicas)]
+        cluster = clusters[release] = Cluster(pods if (shards or 1) > 1 else [home.domain], arguments.port, for_ctl)
+        cluster.refresh()
+        if not cluster.leader:
+            # It is down, which this upgrade may repair, or the new values have other credentials than the nodes.
+            reason = leaderless_refusal(release, replicas)
+        else:
+            reason = shrink_refusal(release, cluster.members) or rollout_refusal(release, cluster.members)
+        if reason:
+            sys.exit(reason)
+    # Argo CD also runs this before the first install, when there are no replicas.
+    if replicas and arguments.shards != (shards or 1):
+        # A follower may not know the newest plan.
+        leader = clusters[home].leader
+        options = [f"--endpoint={leader}.{home.domain}:{arguments.port}", *for_ctl]
+        states = shard_states(options) if leader else None
+        confirmed = [int(number) for number in arguments.remove_shards.split(",") if number]
+        if reason := shards_refusal(states, shards, arguments.shards, confirmed):
+            sys.exit(reason)
+        if leaving := in_use(states or {}, arguments.shards, shards or 1):
+            drain(leaving, [*options[:1], *clusters[home].endpoints, *for_ctl])
+            for cluster in clusters.values():
+                cluster.refresh()
+    for release, cluster in clusters.items():
+        if cluster.leader:
+            change_members(release, cluster)
+        elif reason := leaderless_refusal(release, replicas):
+            sys.exit(reason)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,8 @@ B. Another node is in a cluster that lacks this one: this one joins.
 C. The ordinal is beyond the number of replicas, as after `kubectl scale`: this one joins too.
 D. Otherwise the nodes found a cluster together, or this one is a member with an empty volume. `redan serve` decides.
 
+A pod of a further shard does the same among the pods of its own StatefulSet, and is told where shard 0 is.
+
 Before that, `recover.from` may name a recovery point: a pod, a cluster id and the index of that pod's last log entry.
 That pod becomes a new cluster, if its log still ends there. The other pods wait for this, move their data aside and
 join. The value has no effect on a later cluster, which has another id, or once the old cluster has had a leader again.
@@ -32,12 +34,13 @@ import os
 import re
 import subprocess
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 PEER_PORT = 7401
 GRPC_PORT = 7400
+CLUSTER_PORTS = {"RESP_ADDR": ("CLUSTER_ADDR", 6390), "RESP_TLS_ADDR": ("CLUSTER_TLS_ADDR", 6391)}
 ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
 EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
@@ -60,6 +63,25 @@ def flags(name: str, replicas: int, domain: str, members: Collection[str] | None
         return []
     founders = sorted([*others, name], key=lambda member: int(member.rpartition("-")[2]))
     return ["--initial-cluster", ",".join(f"{member}={member}.{domain}:{PEER_PORT}" for member in founders)]
+
+
+def shard_flags(name: str, shard: int, replicas: int, domain: str) -> list[str]:
+    """Return the flags that make a node part of a shard other than 0. Its pods are named RELEASE-sSHARD-ORDINAL."""
+    if not shard:
+        return []
+    home = name.rpartition(f"-s{shard}-")[0]
+    addresses = [f"{home}-{ordinal}.{domain}:{PEER_PORT}" for ordinal in range(replicas)]
+    return ["--shard", str(shard), "--home", ",".join(addresses)]
+
+
+def cluster_addresses(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables for the ports of cluster clients, which have the hosts of the plain Redis ports."""
+    return {
+        prefix + cluster: f"{environment[prefix + plain].rpartition(':')[0]}:{port}"
+        for prefix in ("REDAN_", "REDAN_ADVERTISE_")
+        for plain, (cluster, port) in CLUSTER_PORTS.items()
+        if prefix + plain in environment
+    }
 
 
 def has_log(directory: Path) -> bool:
@@ -152,6 +174,9 @@ def recover(point_file: Path, name: str, directory: Path, status_of: Callable[[s
     if not (point := read_point(point_file)):
         return None
     source, cluster, index = point.split(":")
+    if source.rpartition("-")[0] != name.rpartition("-")[0]:
+        say(f"recover.from is ignored: {source} is not a pod of this StatefulSet")
+        return None
     own = cluster_of(directory)
     if own not in (cluster, "") or (name == source and not own):
         say(f"recover.from is ignored: this volume does not belong to the cluster {cluster}")
@@ -189,6 +214,7 @@ def main() -> None:
     parser.add_argument("--domain", required=True, help="domain of the service that gives each pod a name")
     parser.add_argument("--replicas-file", required=True, type=Path, help="file with the number of replicas")
     parser.add_argument("--grpc-port", type=int, default=GRPC_PORT, help="where the other nodes are asked")
+    parser.add_argument("--shard", type=int, default=0, help="number of the pod's shard")
     arguments = parser.parse_args()
     name = os.environ["REDAN_NAME"]
     replicas = int(arguments.replicas_file.read_text(encoding="ascii"))
@@ -212,6 +238,10 @@ def main() -> None:
     command = ["redan", "serve", *flags(name, replicas, arguments.domain, members)]
     if is_current:
         command += ["--promote-learners", "yes"]
+    command += shard_flags(name, arguments.shard, replicas, arguments.domain)
+    # Not in the manifest, because an earlier version refuses variables that it does not know.
+    if "cluster_addr" in SETTINGS:
+        os.environ.update(cluster_addresses(os.environ))
     say(" ".join(command))
     sys.argv = command
     sys.exit(redan())

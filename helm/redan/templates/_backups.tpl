@@ -39,6 +39,8 @@ second cluster, so there must be no other node. */ -}}
 {{- fail "restore needs persistence.enabled: the restored data would go with the pod" -}}
 {{- else if and $restore.toIndex $restore.toTime -}}
 {{- fail "restore: set toIndex or toTime, not both" -}}
+{{- else if and (include "redan.isSharded" .) (not $restore.toTime) -}}
+{{- fail "restore needs restore.toTime with several shards: each is restored by its own pod, and all to one moment" -}}
 {{- end -}}
 - name: restore
   command: [redan, restore]
@@ -46,8 +48,12 @@ second cluster, so there must be no other node. */ -}}
     - {{ include "redan.backupTarget" $restore }}
     - --data-dir
     - /data
-    - --name={{ include "redan.fullname" . }}-0
+    - --name={{ include "redan.setName" . }}-0
     - --if-empty
+    {{- if include "redan.isSharded" . }}
+    - --shard={{ .Shard }}
+    - --restore-id={{ .Release.Namespace }}/{{ .Release.Name }}
+    {{- end }}
     {{- with $restore.toIndex }}
     - --to-index={{ int64 . }}
     {{- end }}

@@ -7,7 +7,7 @@ other ports are closed. Until then some pods may have no TLS yet. Each list belo
 
 {{- define "redan.callerArgs" -}}
 {{- range $ordinal := until (int .Values.replicaCount) }}
-- --endpoint={{ include "redan.fullname" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:{{ include "redan.callerPort" $ }}
+- --endpoint={{ include "redan.setName" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:{{ include "redan.callerPort" $ }}
 {{- end }}
 {{- if .Values.auth.enabled }}
 - --password-file=/run/secrets/redan/password

@@ -8,7 +8,7 @@ without it: no pod template and no secret may depend on it. */ -}}
 
 {{- /* The StatefulSet as it is before this upgrade. */ -}}
 {{- define "redan.installed" -}}
-{{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.fullname" .)) -}}
+{{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.setName" .)) -}}
 {{- end -}}
 
 {{- /* Kubernetes refuses another claim template, but only after the hooks have run and other objects have changed. */ -}}
@@ -28,5 +28,14 @@ without it: no pod template and no secret may depend on it. */ -}}
 {{- fail "Kubernetes lets no upgrade change persistence.accessModes or persistence.annotations. Keep them (helm upgrade --reuse-values)" -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* With a second shard the services select by a label that pods of an earlier chart lack, so those must be gone. */ -}}
+{{- define "redan.checkRolledOut" -}}
+{{- $status := (include "redan.installed" . | fromYaml).status | default dict -}}
+{{- $before := include "redan.installedObject" (list . "v1" "ConfigMap" (printf "%s-replicas" (include "redan.fullname" .))) | fromYaml -}}
+{{- if and (ne (get $status "currentRevision") (get $status "updateRevision")) (eq (dig "data" "shards" "1" $before) "1") -}}
+{{- fail "the pods of the last upgrade are still being replaced. Add shards when that has finished" -}}
 {{- end -}}
 {{- end -}}

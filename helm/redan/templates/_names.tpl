@@ -6,7 +6,7 @@ values which were added since begins with this. */ -}}
 {{- $_ := merge .Values (.Files.Get "files/defaults.json" | fromJson) -}}
 {{- end -}}
 
-{{- /* 44 characters leave room for "-4", the hash that a StatefulSet adds to labels, and the longest suffix below. */ -}}
+{{- /* 44 characters leave room for "-s31-6", the hash that a StatefulSet adds to labels, and the longest suffix below. */ -}}
 {{- define "redan.fullname" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 44 | trimSuffix "-" -}}
@@ -57,7 +57,7 @@ values which were added since begins with this. */ -}}
 {{- $context := index . 0 -}}
 app.kubernetes.io/name: {{ default $context.Chart.Name $context.Values.nameOverride | trunc 63 | trimSuffix "-" }}
 app.kubernetes.io/instance: {{ $context.Release.Name }}
-app.kubernetes.io/component: {{ index . 1 }}
+app.kubernetes.io/component: {{ index . 1 }}{{ if eq (index . 1) "node" }}{{ with $context.Shard }}-s{{ . }}{{ end }}{{ end }}
 {{- end -}}
 
 {{- define "redan.labels" -}}

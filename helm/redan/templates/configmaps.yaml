@@ -1,3 +1,4 @@
+{{- include "redan.addDefaults" . -}}
 # What changes here replaces no pod. The settings are in the pods themselves; see statefulset.yaml.
 apiVersion: v1
 kind: ConfigMap
@@ -8,6 +9,7 @@ metadata:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 data:
   replicas: {{ .Values.replicaCount | quote }}
+  shards: {{ .Values.shards | quote }}
   {{- with (.Values.recover | default dict).from }}
   {{- if not $.Values.persistence.enabled }}
   {{- fail "recover.from needs persistence.enabled: the data would go with the pod" }}

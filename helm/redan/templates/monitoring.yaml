@@ -38,7 +38,7 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "redan.selector" (list . "node") | nindent 6 }}
+      {{- include "redan.allNodes" . | nindent 6 }}
   podMetricsEndpoints:
     - path: /metrics
       {{- include "redan.scrapePort" . | nindent 6 }}

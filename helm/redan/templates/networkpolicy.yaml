@@ -12,14 +12,14 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      {{- include "redan.selector" (list . "node") | nindent 6 }}
+      {{- include "redan.allNodes" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     # Nodes of this release among themselves.
     - from:
         - podSelector:
             matchLabels:
-              {{- include "redan.selector" (list . "node") | nindent 14 }}
+              {{- include "redan.allNodes" . | nindent 14 }}
       ports:
         - port: grpc-peer
         - port: {{ $plain | ternary "grpc-client" "grpc-tls" }}
@@ -35,10 +35,12 @@ spec:
     - ports:
         {{- if $plain }}
         - port: resp
+        - port: cluster
         - port: grpc-client
         {{- end }}
         {{- if $tls }}
         - port: resp-tls
+        - port: cluster-tls
         - port: grpc-tls
         {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}

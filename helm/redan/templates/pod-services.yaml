@@ -3,8 +3,10 @@
 {{- /* The nodes' aliases (peer_alias_domain). A pod's own name gets a new address with each pod, and DNS caches keep
 the old one for up to 30 s. The address of a Service stays. There is one for every pod that the schema allows:
 the nodes look up a new member before Helm creates anything for it, and caches keep the absence of a name as long. */}}
+{{- range $shard := until (int .Values.shards) }}
+{{- $context := set (omit $) "Shard" $shard }}
 {{- range $ordinal := until 7 }}
-{{- $pod := printf "%s-%d" (include "redan.fullname" $) $ordinal }}
+{{- $pod := printf "%s-%d" (include "redan.setName" $context) $ordinal }}
 ---
 apiVersion: v1
 kind: Service
@@ -17,7 +19,7 @@ spec:
   # A node becomes ready only by talking to the others.
   publishNotReadyAddresses: true
   selector:
-    {{- include "redan.selector" (list $ "node") | nindent 4 }}
+    {{- include "redan.selector" (list $context "node") | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
     # Declared as plain TCP, or a service mesh would route by the HTTP/2 authority, which is the pod's own name.
@@ -25,5 +27,6 @@ spec:
       port: 7401
       targetPort: grpc-peer
       protocol: TCP
+{{- end }}
 {{- end }}
 {{- end }}

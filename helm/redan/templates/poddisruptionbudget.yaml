@@ -1,8 +1,12 @@
+{{- include "redan.addDefaults" . -}}
 {{- if and .Values.podDisruptionBudget.enabled (gt (int .Values.replicaCount) 1) }}
+{{- range $shard := until (int .Values.shards) }}
+{{- with set (omit $) "Shard" $shard }}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "redan.fullname" . }}
+  name: {{ include "redan.setName" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
@@ -13,4 +17,6 @@ spec:
   selector:
     matchLabels:
       {{- include "redan.selector" (list . "node") | nindent 6 }}
+{{- end }}
+{{- end }}
 {{- end }}

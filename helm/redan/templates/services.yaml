@@ -16,7 +16,7 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector:
-    {{- include "redan.selector" (list . "node") | nindent 4 }}
+    {{- include "redan.allNodes" . | nindent 4 }}
   ports:
     {{- if $plain }}
     - name: resp
@@ -52,7 +52,7 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "redan.selector" (list . "node") | nindent 4 }}
+    {{- include "redan.allNodes" . | nindent 4 }}
   ports:
     - name: grpc-peer
       port: 7401
@@ -104,7 +104,7 @@ spec:
   # Charts and lists of clients are those of one node.
   sessionAffinity: ClientIP
   selector:
-    {{- include "redan.selector" (list . "node") | nindent 4 }}
+    {{- include "redan.allNodes" . | nindent 4 }}
   ports:
     {{- if $plain }}
     - name: http-admin

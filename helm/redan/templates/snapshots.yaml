@@ -25,11 +25,24 @@ spec:
 spec:
   restartPolicy: Never
   containers:
-    - name: snapshot
+    {{- range $shard := until (int .Values.shards) }}
+    - name: snapshot{{ with $shard }}-s{{ . }}{{ end }}
       command: [redan, ctl, snapshot]
       args:
-        {{- include "redan.callerArgs" . | trim | nindent 8 }}
+        {{- include "redan.callerArgs" (set (omit $) "Shard" $shard) | trim | nindent 8 }}
       resources:
-        {{- include "redan.shortResources" . | nindent 8 }}
-  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
+        {{- include "redan.shortResources" $ | nindent 8 }}
+      {{- with include "redan.callerEnv" $ }}
+      env:
+        {{- trim . | nindent 8 }}
+      {{- end }}
+      {{- with include "redan.callerMounts" $ }}
+      volumeMounts:
+        {{- trim . | nindent 8 }}
+      {{- end }}
+    {{- end }}
+  {{- with include "redan.callerVolumes" . }}
+  volumes:
+    {{- trim . | nindent 4 }}
+  {{- end }}
 {{- end }}

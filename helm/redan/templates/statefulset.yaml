@@ -1,10 +1,16 @@
 {{- include "redan.addDefaults" . -}}
+{{- range $shard := until (int .Values.shards) }}
+---
+{{ include "redan.statefulSet" (set (omit $) "Shard" $shard) }}
+{{- end }}
+
+{{- define "redan.statefulSet" -}}
 {{- include "redan.checkVolumes" . -}}
 {{- $selector := include "redan.selector" (list . "node") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "redan.fullname" . }}
+  name: {{ include "redan.setName" . }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
@@ -50,14 +56,17 @@ spec:
           requests:
             storage: {{ .Values.persistence.size }}
   {{- end }}
+{{- end }}
 
-{{- /* Nothing in the pod may depend on replicaCount: scaling must not replace pods. */}}
+{{- /* Nothing in the pod may depend on replicaCount or shards: scaling must not replace pods. */}}
 {{- define "redan.nodePod" }}
 {{- $selector := include "redan.selector" (list . "node") }}
 {{- $domain := include "redan.domain" . }}
 {{- $clientTls := include "redan.clientTlsSecret" . }}
 {{- $plainHost := .Values.clientTls.only | ternary "127.0.0.1" "[::]" }}
 metadata:
+  labels:
+    redan/role: node
   annotations:
     kubectl.kubernetes.io/default-container: redan
     # These files belong to the pod, so a pod that an upgrade has not reached yet restarts with what it had before.
@@ -95,6 +104,9 @@ spec:
       args:
         - --domain={{ $domain }}
         - --replicas-file=/etc/redan/replicas
+        {{- with .Shard }}
+        - --shard={{ . }}
+        {{- end }}
         {{- if .Values.clientTls.only }}
         - --grpc-port=7443
         {{- end }}
@@ -174,6 +186,8 @@ spec:
         {{- if not .Values.clientTls.only }}
         - name: resp
           containerPort: 6379
+        - name: cluster
+          containerPort: 6390
         - name: grpc-client
           containerPort: 7400
         - name: http-admin
@@ -182,6 +196,8 @@ spec:
         {{- if $clientTls }}
         - name: resp-tls
           containerPort: 6380
+        - name: cluster-tls
+          containerPort: 6391
         - name: grpc-tls
           containerPort: 7443
         - name: https-admin

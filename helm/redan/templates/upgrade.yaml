@@ -14,7 +14,8 @@ metadata:
   {{- include "redan.hookMetadata" (list . "check" "pre-upgrade,pre-rollback") | nindent 2 }}
 spec:
   restartPolicy: Never
-  activeDeadlineSeconds: 300
+  # Draining a shard takes as long as its data needs.
+  activeDeadlineSeconds: {{ empty .Values.removeShards | ternary 300 86400 }}
   # Argo CD runs this hook at the first sync too, when the chart's own account and certificates do not exist yet.
   serviceAccountName: default
   initContainers:
@@ -35,6 +36,8 @@ spec:
       args:
         - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
         - --replicas-file=/etc/redan-installed/replicas
+        - --shards={{ .Values.shards }}
+        - --remove-shards={{ include "redan.removeShards" . }}
         {{- include "redan.releaseArgs" . | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}

@@ -1,0 +1,48 @@
+{{- include "redan.addDefaults" . -}}
+{{- if include "redan.isSharded" . }}
+{{- include "redan.checkRolledOut" . }}
+apiVersion: v1
+kind: Pod
+{{- include "redan.pod" (list . "task" (print (include "redan.rebalanceHook" .) (include "redan.shardsPod" (list . "rebalance")))) | nindent 0 }}
+{{- /* For a new release. An existing one is prepared already, or the check before the upgrade has refused it. This is no
+hook: `helm --wait` runs those only when all pods are ready, and no further shard is ready before this has run. */}}
+{{- $pod := include "redan.pod" (list . "task" (include "redan.shardsPod" (list . "prepare"))) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a job cannot change, so another pod needs another name.
+  name: {{ include "redan.fullname" . }}-prepare-{{ sha256sum $pod | trunc 5 }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list . "task") | nindent 4 }}
+spec:
+  backoffLimit: 2
+  template:
+    {{- $pod | nindent 4 }}
+{{- end }}
+
+{{- define "redan.rebalanceHook" }}
+metadata:
+  {{- include "redan.hookMetadata" (list . "rebalance" "post-install,post-upgrade,post-rollback") | nindent 2 }}
+{{- end }}
+
+{{- /* Takes (list CONTEXT STEP). */}}
+{{- define "redan.shardsPod" }}
+{{- $step := index . 1 }}
+{{- with index . 0 }}
+spec:
+  restartPolicy: Never
+  activeDeadlineSeconds: 86400
+  containers:
+    - name: {{ $step }}
+      command: [python, -c, {{ .Files.Get "files/add_shards.py" | toJson }}]
+      args:
+        - {{ $step }}
+        - --shards={{ .Values.shards }}
+        {{- include "redan.callerArgs" . | trim | nindent 8 }}
+      resources:
+        {{- include "redan.shortResources" . | nindent 8 }}
+  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,180 @@
+"""A release with several shards: its objects, what its hooks refuse, and a way from one shard to two and back."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+
+import pytest
+import redis
+
+from helm.redan.files import add_shards, start
+from helm.redan.files.prepare import shards_refusal
+from tests.helm.charts import CHART, RELEASE, manifests, one, pod_of, ran, tool
+from tests.helm.pods import PASSWORD, PodSet, ctl
+from tests.helm.test_installed import upgrade
+from tests.helm.test_upgrade import run_hook
+
+THREE = ("--set", "shards=3")
+SETS = ["keys-redan", "keys-redan-s1", "keys-redan-s2"]
+
+
+def of_kind(kind, *options):
+    return {each["metadata"]["name"]: each for each in manifests(*options) if each["kind"] == kind}
+
+
+def selected_by(selector):
+    """Return the objects of a release with three shards whose pods a selector matches."""
+    with_pods = [each for each in manifests(*THREE, "--set", "backup.enabled=true") if pod_of(each)]
+    return [
+        each["metadata"]["name"] for each in with_pods if selector.items() <= pod_of(each)["metadata"]["labels"].items()
+    ]
+
+
+def test_more_shards_change_nothing_in_shard_0():
+    assert of_kind("StatefulSet", *THREE)["keys-redan"] == one("StatefulSet")
+    assert of_kind("PodDisruptionBudget", *THREE)["keys-redan"] == one("PodDisruptionBudget")
+
+
+@pytest.mark.parametrize("kind", ["StatefulSet", "PodDisruptionBudget"])
+def test_each_shard_selects_only_its_own_pods(kind):
+    selected = {
+        name: selected_by(each["spec"]["selector"]["matchLabels"]) for name, each in of_kind(kind, *THREE).items()
+    }
+    assert selected == {name: [name] for name in SETS}
+
+
+def test_the_services_and_the_network_policy_select_the_nodes_of_all_shards_and_no_job():
+    services = of_kind("Service", *THREE)
+    for name in ("keys-redan", "keys-redan-peers", "keys-redan-admin"):
+        assert selected_by(services[name]["spec"]["selector"]) == SETS
+    policy = one("NetworkPolicy", *THREE)["spec"]
+    assert selected_by(policy["podSelector"]["matchLabels"]) == SETS
+    assert selected_by(policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"]) == SETS
+
+
+def test_one_shard_selects_the_pods_of_an_earlier_chart_too():
+    assert all("redan/role" not in each["spec"]["selector"] for each in of_kind("Service").values())
+
+
+def test_the_longest_names_fit_kubernetes():
+    names = of_kind("StatefulSet", "--set", f"shards=32,fullnameOverride={'n' * 60}")
+    # A label has the name, a dash and a hash of ten characters.
+    assert (len(names), max(map(len, names)) + 11 <= 63) == (32, True)
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ("shards=0", "shards"),
+        ("shards=33", "shards"),
+        ("shards=3,removeShards={2}", "which shards=3 keeps"),
+        ("shards=2,replicaCount=1,restore.existingClaim=old", "needs restore.toTime"),
+    ],
+)
+def test_wrong_values_are_refused(values, words):
+    code, text = ran(tool("helm4"), "template", RELEASE, str(CHART), "--set", values)
+    assert (code, words in text) == (1, True), text
+
+
+@pytest.mark.parametrize(("installed", "is_refused"), [("1", True), ("2", False)])
+def test_the_second_shard_waits_for_the_pods_of_the_last_upgrade(installed, is_refused, tmp_path):
+    updating = one("StatefulSet") | {"status": {"currentRevision": "a", "updateRevision": "b"}}
+    _, text = upgrade(tmp_path, {"StatefulSet": updating, "ConfigMap": {"data": {"shards": installed}}}, "shards=2")
+    assert ("still being replaced" in text) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("states", "before", "after", "confirmed", "words"),
+    [
+        ("", 1, 2, [], "shard prepare"),
+        ("active", 1, 2, [], ""),
+        ("active", None, 2, [], "earlier chart"),
+        (None, 1, 2, [], "needs a leader"),
+        (None, 2, 1, [1], "needs a leader"),
+        ("active active active", 3, 1, [], "removeShards={1,2}"),
+        ("active active active", 3, 1, [2], "would stop shard 1,"),
+        ("active active active", 3, 1, [1, 2], ""),
+        ("active active leaving", 3, 2, [], "would stop shard 2,"),
+        ("active retired registered", 3, 1, [], ""),
+        ("active active", 3, 2, [], ""),  # the third has never registered
+    ],
+)
+def test_the_number_of_shards_changes_only_when_it_is_safe_and_meant(states, before, after, confirmed, words):
+    said = shards_refusal(None if states is None else dict(enumerate(states.split())), before, after, confirmed)
+    assert (bool(said), words in said) == (bool(words), True), said
+
+
+def test_the_hook_adds_what_is_not_active_and_removes_nothing():
+    listed = {
+        "shards": [
+            {"number": 0, "state": "active"},
+            {"number": 1, "state": "retired"},
+            {"number": 2, "state": "active"},
+        ]
+    }
+    assert add_shards.to_add(listed, 4) == [1, 3]
+    with pytest.raises(SystemExit, match="Set shards=3"):
+        add_shards.to_add(listed, 2)
+
+
+def test_a_pod_finds_shard_0_also_if_the_release_is_named_like_a_shard():
+    assert start.shard_flags("a-s1-s1-2", 1, 1, "peers") == ["--shard", "1", "--home", "a-s1-0.peers:7401"]
+
+
+@pytest.mark.timeout(300)
+def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
+    keys = [f"key{number}" for number in range(200)]
+
+    def hook(event, values):
+        return run_hook(pods, event, f"replicaCount=1,{values}", f"--replicas-file={tmp_path}/etc/replicas")
+
+    def listed():
+        return [each["state"] for each in json.loads(ctl(pods, "shard", "list", "-o", "json"))["shards"]]
+
+    def values_through(pod):
+        with pod.client() as client:
+            return [client.get(key).decode() for key in keys]
+
+    with PodSet(tmp_path, "--set", "replicaCount=1") as pods:
+        pods.scale(1)
+        pods.wait_until_ready()
+        [first] = pods.pods
+        first.client().mset({key: key for key in keys})
+        code, text = hook("pre-upgrade", "shards=2")
+        assert (code, "shard prepare" in text) == (1, True), text
+
+        assert pods.execute(*prepare_job()).returncode == 0
+        assert hook("pre-upgrade", "shards=2") == (0, "")
+        second = pods.add_shard()
+        # Helm waits for this before it runs the hook.
+        second.wait_until_ready()
+        code, text = run_hook(pods, "post-upgrade", "replicaCount=1,shards=2")
+        assert code == 0, text
+        assert pods.execute(*prepare_job()).returncode == 0, "the job runs again after a change of the image"
+        assert values_through(first) == values_through(second) == keys
+        with redis.Redis(second.address, 6390, password=PASSWORD) as client:
+            places = {tuple(master[:2]) for _, _, master in client.execute_command("CLUSTER", "SLOTS")}
+        assert places == {(pods.name_of(pod).encode(), 6390) for pod in pods.pods}
+        with urllib.request.urlopen(f"http://{second.address}:7402/metrics", timeout=30) as answer:
+            samples = [line for line in answer.read().decode().splitlines() if not line.startswith("#")]
+        assert all('shard="1"' in line for line in samples)
+        with urllib.request.urlopen(f"http://{second.address}:7402/v1/cluster", timeout=30) as answer:
+            shown = json.load(answer)["shards"]
+        assert (shown["own"], shown["shards"][1]["slots"]) == (1, 8192)
+        assert "This is shard 0, with 8,192 slots; 2 shards are active." in ctl(pods, "status")
+
+        code, text = hook("pre-rollback", "shards=1")
+        assert (code, "removeShards={1}" in text) == (1, True), text
+        assert listed() == ["active", "active"]
+        code, text = hook("pre-upgrade", "shards=1,removeShards={1}")
+        assert code == 0, text
+        second.kill()
+        assert listed() == ["active", "retired"]
+        assert values_through(first) == keys
+
+
+def prepare_job():
+    [job] = [each for name, each in of_kind("Job", "--set", "replicaCount=1,shards=2").items() if "-prepare-" in name]
+    [container] = pod_of(job)["spec"]["containers"]
+    return [*container["command"], *container["args"]]
