@@ -19,7 +19,7 @@ from bench.apps.compare import missing_tools, parse
 from bench.apps.loads import LOADS
 from bench.cluster.alone import bare_cluster
 from bench.decisions.run_all import SCRIPTS, command_of
-from bench.features import collection_memory, key_order, large_collections
+from bench.features import collection_memory, key_order, large_collections, shard_costs
 from bench.lib.report import ROOT
 from bench.lib.resp_client import RespClient
 from bench.render import APPS, figures_of
@@ -125,6 +125,14 @@ def test_elections_are_timed_for_every_case_and_cost_less_in_a_hurry(tmp_path: P
             assert hurried["longest_timeout_ms"] == patient["longest_timeout_ms"]
             assert hurried["mean_ms"] < patient["mean_ms"]
             assert hurried["longest_ms"] < 2 * 400 + hurried["disk_ms"] * 10
+
+
+def test_the_cost_of_a_request_is_measured_with_and_without_shards(capsys: pytest.CaptureFixture[str]) -> None:
+    skip_without_redis()
+    shard_costs.measure(rounds=1, scale=0.01, counts=[2])
+    rows = [row.split(" | ") for row in capsys.readouterr().out.splitlines()[2:]]
+    assert [row[1] for row in rows] == ["not prepared", "2 shards"] * len(shard_costs.LOADS)
+    assert all(float(row[2]) > 0 for row in rows)
 
 
 def test_whatever_is_done_to_a_large_collection_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:

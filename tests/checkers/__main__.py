@@ -15,11 +15,13 @@ from tests.checkers import tools
 from tests.checkers.faults import FAULTS
 from tests.checkers.plan import Plan, Report, counted
 from tests.checkers.run import CHECKERS, run
+from tests.checkers.shards import UNFIT_FAULTS
 
 SETUPS: dict[str, dict] = {
     "default": {},
     "lease": {"read_mode": "lease"},
     "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
+    "shards": {"shards": 3, "uncompiled_nodes": 1},
 }
 # With wrong clocks nobody can say when a key or lease must end, so only one setup has them.
 SETUP_WITH_WRONG_CLOCKS = "lease"
@@ -79,6 +81,8 @@ def main() -> int:
     total_s = arguments.minutes * 60
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
     pairs = pair_up(arguments.checkers, arguments.setups, count)
+    # The other checkers use keys of several slots together, or look into the nodes of one cluster.
+    pairs = [("histories" if setup == "shards" else checker, setup) for checker, setup in pairs]
     reports: list[Report] = []
     for number, (checker, setup) in enumerate(pairs):
         seed, kind = arguments.seed + number, CHECKERS[checker]
@@ -91,6 +95,8 @@ def main() -> int:
             faults = choose_faults(seconds, sum(not each.ONLY_FAULTS for each in to_come), so_far, Random(seed))
         if setup == SETUP_WITH_WRONG_CLOCKS and not arguments.faults:
             faults = [*faults, "clock"]
+        if setup == "shards":
+            faults = [fault for fault in faults if fault not in UNFIT_FAULTS]
         plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])
         reports.append(report := run(plan))
         print(report, flush=True)

@@ -186,6 +186,9 @@ class Cluster:
         """The members."""
         self.all_nodes: list[Node] = []
         """Also those that were removed, or are no part of the cluster."""
+        self.shard_flags: list[str] = []
+        self.shards = [self]
+        """In shard 0, all shards by number."""
 
     def found(self) -> None:
         for number in range(self.plan.nodes):
@@ -224,7 +227,7 @@ class Cluster:
 
     def _flags(self, node: Node) -> list:
         flags = ["--name", node.name, "--data-dir", node.data_dir, "--read-mode", self.plan.read_mode, *COMMON_FLAGS]
-        flags += ["--advertise-peer-addr", self.peer_address(node), *node.cluster_flags]
+        flags += ["--advertise-peer-addr", self.peer_address(node), *node.cluster_flags, *self.shard_flags]
         planes = ["resp", "grpc", "admin", "peer"]
         if files := self.certificate:
             planes += ["resp_tls", "grpc_tls"]

@@ -42,9 +42,11 @@ class Histories(Checker):
 
     def _flags(self) -> list[str]:
         flags = {"seed": self.plan.seed, "folder": self.cluster.folder, "clocks-are-right": self.plan.clocks_are_right}
+        flags["sharded"] = self.plan.shards > 1
+        machines = [ports for shard in self.cluster.shards for ports in shard.machines]
         for plane in ("resp", "grpc"):
             port = f"{plane}_tls" if self.plan.tls else plane
-            flags[plane] = ",".join(f"{HOST}:{getattr(ports, port)}" for ports in self.cluster.machines)
+            flags[plane] = ",".join(f"{HOST}:{getattr(ports, port)}" for ports in machines)
         if files := self.cluster.certificate:
             flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
         return [f"-{name}={value}" for name, value in flags.items()]
@@ -82,7 +84,8 @@ class Histories(Checker):
         # Nodes leave expired keys out of their digests, each by its own clock.
         wait_for(lambda: not self.cluster.insist("KEYS", "expiring:*"), "the last keys to expire")
         self.cluster.insist("DEL", "no such key")
-        self.cluster.wait_until_applied(self.cluster.nodes)
+        for shard in self.cluster.shards:
+            shard.wait_until_applied(shard.nodes)
 
 
 class LateReads(Histories):

@@ -19,6 +19,8 @@ class Plan:
     faults: tuple[str, ...]
     seed: int
     nodes: int = 3
+    shards: int = 1
+    """Each has `nodes` nodes. With more than one, slots move all the time."""
     read_mode: str = "linearizable"
     tls: bool = False
     """Mutual TLS between the nodes, and for the clients of the checker."""
@@ -37,6 +39,7 @@ class Plan:
 
     def __str__(self) -> str:
         settings = [f"{self.nodes} nodes", f"{self.read_mode} reads"]
+        settings += [f"{self.shards} shards"] * (self.shards > 1)
         settings += ["TLS"] * self.tls + ["skewed clocks"] * (not self.clocks_are_right)
         settings += [f"{self.uncompiled_nodes} without compiled modules"] * bool(self.uncompiled_nodes)
         return f"{self.checker} ({', '.join(settings)}), seed {self.seed}"

@@ -17,6 +17,7 @@ from tests.checkers.faults import FAULTS, LINK_FAULTS, LONG_FAULTS, Injector
 from tests.checkers.histories import Histories, LateReads
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
+from tests.checkers.shards import Operator, found_shards
 from tests.checkers.tools import BUILD
 
 CHECKERS: dict[str, type[Checker]] = {
@@ -38,10 +39,12 @@ def run(plan: Plan, parent: Path = BUILD / "checkers") -> Report:
         cluster = Cluster(plan, folder, cleanup, with_proxy=not LINK_FAULTS.keys().isdisjoint(plan.faults))
         try:
             cluster.found()
+            if plan.shards > 1:
+                found_shards(cluster)
             _check(cluster, CHECKERS[plan.checker](cluster, report), report)
         except StuckError as error:
             report.add_violation("cluster is stuck", str(error))
-        report.defects = cluster.defects()
+        report.defects = [defect for shard in cluster.shards for defect in shard.defects()]
     if report.passed:
         shutil.rmtree(folder)
     else:
@@ -51,19 +54,25 @@ def run(plan: Plan, parent: Path = BUILD / "checkers") -> Report:
 
 def _check(cluster: Cluster, checker: Checker, report: Report) -> None:
     checker.start()
+    operator = Operator(cluster, report) if report.plan.shards > 1 else None
     _inject_faults(cluster, checker, report)
+    if operator:
+        operator.stop()
     checker.stop()
     checker.judge()
     report.require_effort(checker.OPERATIONS_PER_SECOND_MIN)
     cluster.wait_until_all_serve()
     report.digests = cluster.digests(cluster.nodes)
+    for number, shard in enumerate(cluster.shards[1:], 1):
+        if len({*(digests := shard.digests(shard.nodes)).values()}) > 1:
+            report.add_violation("digests differ", f"in shard {number}: {digests}")
 
 
 def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
     """Go through the faults of the plan in random order, again and again, with a pause before each."""
     plan = report.plan
     random = Random(plan.seed)
-    injector = Injector(cluster, random)
+    injectors = [Injector(shard, random) for shard in cluster.shards]
     began = time.monotonic()
     # The first round is always finished. Wrong clocks come first in it, so that all other faults meet them.
     owed = sorted(random.sample(plan.faults, len(plan.faults)), key=lambda fault: fault == "clock")
@@ -75,7 +84,9 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
         if DEFECT_IN_LOG in awaited and cluster.defects():
             awaited -= {DEFECT_IN_LOG}
         is_searching = awaited and report.seconds < PATIENCE_S
-        return report.seconds >= plan.seconds and not owed and not is_searching
+        # However slow the machine is, shards have come and gone under the faults.
+        has_moved = plan.shards == 1 or report.faults["remove-shard"] or "plan is stuck" in report.kinds
+        return report.seconds >= plan.seconds and not owed and not is_searching and bool(has_moved)
 
     with (cluster.folder / "faults.log").open("w", buffering=1) as log:
         while not is_over():
@@ -86,11 +97,13 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
             attempts, fault = (ATTEMPTS_OF_A_FAULT, owed.pop()) if owed else (1, further.pop())
             for _ in range(attempts):
                 print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - began:.1f} s: {fault}", file=log)
+                injector = random.choice(injectors) if plan.shards > 1 else injectors[0]
                 injector.victim = "all"
                 with checker.during_long_fault() if fault in LONG_FAULTS else nullcontext():
                     took_effect = FAULTS[fault](injector)
-                print(f"    of {injector.victim}, until {time.monotonic() - began:.1f} s", file=log)
-                cluster.wait_until_all_serve()
+                place = f" in shard {injectors.index(injector)}" * (plan.shards > 1)
+                print(f"    of {injector.victim}{place}, until {time.monotonic() - began:.1f} s", file=log)
+                injector.cluster.wait_until_all_serve()
                 if took_effect:
                     report.faults[fault] += 1
                     break

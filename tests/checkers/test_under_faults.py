@@ -27,6 +27,11 @@ def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
 
 
+@pytest.mark.nightly
+def test_histories_are_linearizable_while_shards_are_added_and_removed_under_faults():
+    assert_passes(Plan("histories", 8, ("kill-leader", "isolate-leader"), seed=7, shards=2))
+
+
 def test_reads_behind_a_late_reply_are_not_stale():
     assert_passes(Plan("late-reads", 8, ("pause-leader",), seed=6))
 

@@ -53,7 +53,7 @@ def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
 
 
 def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
-    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 15))) == len(CHECKERS) * len(SETUPS)
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 20))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(77, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 

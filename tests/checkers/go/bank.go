@@ -10,7 +10,7 @@ import (
 
 const openingBalance = 20
 
-var accounts = []string{"account:0", "account:1", "account:2", "account:3", "account:4"}
+var accounts = []string{"{account}:0", "{account}:1", "{account}:2", "{account}:3", "{account}:4"}
 
 const transferInLua = `local balance, amount = tonumber(redis.call('GET', KEYS[1])), tonumber(ARGV[1])
 if balance < amount then return 0 end

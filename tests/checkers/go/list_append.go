@@ -97,6 +97,8 @@ func scriptOf(name string, steps []step, declaresKeys bool) command {
 type appender struct {
 	*client
 	appends *atomic.Int64
+	// The hash tag of all keys of one pipeline, since order holds only within a slot. Empty without shards.
+	tag string
 }
 
 func (a appender) newElement() string { return decimal(a.appends.Add(1)) }
@@ -104,14 +106,17 @@ func (a appender) newElement() string { return decimal(a.appends.Add(1)) }
 func (a appender) reads(count int, types ...string) (steps []step) {
 	for range count {
 		keyNumber := a.appends.Load()/appendsPerKey + a.random.Int63n(3)
-		steps = append(steps, step{key: pick(a.client, types...) + ":" + decimal(keyNumber)})
+		steps = append(steps, step{key: pick(a.client, types...) + ":" + a.tag + decimal(keyNumber)})
 	}
 	return steps
 }
 
 // randomTxn returns a transaction and its commands. The reply to the last one tells its result.
 func (a appender) randomTxn() (*txn, []command) {
-	forms := []string{"plain", "plain", "plain", "plain", "MGET", "EVAL", "EVAL without keys", "EVAL_RO"}
+	forms := []string{"plain", "plain", "plain", "plain", "MGET", "EVAL", "EVAL_RO"}
+	if !sharded {
+		forms = append(forms, "EVAL without keys")
+	}
 	if !a.usesGRPC {
 		forms = append(forms, "MULTI", "MULTI", "MULTI of reads", "MULTI with EVAL")
 	}
@@ -195,8 +200,11 @@ func listAppend() (int, string) {
 	var appends atomic.Int64
 	runClients("list-append", 6, func(c *client) {
 		c.usesGRPC = c.id%3 == 0
-		a := appender{c, &appends}
 		for c.next() {
+			a := appender{client: c, appends: &appends}
+			if sharded {
+				a.tag = pick(c, "{a}", "{b}", "{c}")
+			}
 			run := a.runPipeline
 			if !c.usesGRPC && c.oneIn(6) {
 				run = a.runWatched

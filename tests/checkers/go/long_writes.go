@@ -17,7 +17,7 @@ const (
 	longPause = 4 * time.Second
 )
 
-func longName(i int) string { return "long:" + decimal(i) }
+func longName(i int) string { return "{long}:" + decimal(i) }
 
 type longWorkload struct {
 	acknowledged  highWaterMark // the round of the strings
@@ -70,11 +70,11 @@ func (w *longWorkload) writeStrings(c *client, round int64) {
 }
 
 func (w *longWorkload) writeCollections(c *client, round int64) {
-	hset, zadd := command{"HSET", "long:hash"}, command{"ZADD", "long:zset"}
+	hset, zadd := command{"HSET", "{long}:hash"}, command{"ZADD", "{long}:zset"}
 	for i := range longElements {
 		hset, zadd = append(hset, longName(i), decimal(round)), append(zadd, decimal(round), longName(i))
 	}
-	for _, r := range c.exchange(pick(c, []command{hset}, []command{zadd, {"ZUNIONSTORE", "long:copy", "1", "long:zset"}})...) {
+	for _, r := range c.exchange(pick(c, []command{hset}, []command{zadd, {"ZUNIONSTORE", "{long}:copy", "1", "{long}:zset"}})...) {
 		if r.ok() {
 			w.writes.Add(1)
 		}
@@ -83,11 +83,11 @@ func (w *longWorkload) writeCollections(c *client, round int64) {
 
 func (w *longWorkload) writeBeside(c *client, round int64) {
 	member := fmt.Sprint(c.id, "/", round)
-	if !allOK(c.exchange(command{"ZADD", "long:zset", "0", member}, command{"HSET", "long:hash", member, "x"})) {
+	if !allOK(c.exchange(command{"ZADD", "{long}:zset", "0", member}, command{"HSET", "{long}:hash", member, "x"})) {
 		return
 	}
 	time.Sleep(200 * time.Millisecond)
-	for _, r := range c.exchange(command{"ZREM", "long:zset", member}, command{"HDEL", "long:hash", member}) {
+	for _, r := range c.exchange(command{"ZREM", "{long}:zset", member}, command{"HDEL", "{long}:hash", member}) {
 		if r.value == int64(0) {
 			violation("lost write", "member %s, added beside a long write, is gone at %v", member, r.received)
 		}
@@ -101,7 +101,7 @@ func (w *longWorkload) read(c *client) {
 		[]command{{"EVAL", readAllInLua, "2", first, final}},
 		transaction(command{"GET", first}, command{"GET", final}))
 	if c.oneIn(3) {
-		floor, commands = 0, []command{pick(c, command{"HMGET", "long:hash", first, final}, command{"ZMSCORE", "long:copy", first, final})}
+		floor, commands = 0, []command{pick(c, command{"HMGET", "{long}:hash", first, final}, command{"ZMSCORE", "{long}:copy", first, final})}
 	}
 	r := last(c.exchange(commands...))
 	if !r.ok() {

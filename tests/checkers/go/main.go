@@ -30,6 +30,7 @@ var (
 	clocksAreRight bool
 	folder         string
 	onlyLateReads  bool
+	sharded        bool
 )
 
 var (
@@ -80,6 +81,7 @@ func readFlags(arguments []string) {
 	flags.BoolVar(&clocksAreRight, "clocks-are-right", true, "whether to check when keys expire")
 	flags.StringVar(&folder, "folder", ".", "where to draw histories that are not linearizable")
 	flags.BoolVar(&onlyLateReads, "only-late-reads", false, "run no other workload")
+	flags.BoolVar(&sharded, "sharded", false, "keep to the rules for shards: one slot for each command, and declared keys")
 	flags.Parse(arguments)
 	respAddresses, grpcAddresses = strings.Split(*resp, ","), strings.Split(*grpc, ",")
 	if *certificate != "" {

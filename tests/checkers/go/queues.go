@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	popQueue      = "queue:pop"
-	reliableQueue = "queue:reliable"
-	doneJobs      = "queue:done"
+	popQueue      = "{queue}:pop"
+	reliableQueue = "{queue}:reliable"
+	doneJobs      = "{queue}:done"
 	queueClients  = 8
 )
 
@@ -19,7 +19,7 @@ const finishJob = `if redis.call('LREM', KEYS[1], 1, ARGV[1]) == 0 then return 0
 redis.call('RPUSH', KEYS[2], ARGV[1])
 return 1`
 
-func jobsOfWorker(id int) string { return "queue:worker:" + decimal(id) }
+func jobsOfWorker(id int) string { return "{queue}:worker:" + decimal(id) }
 
 func queues() (int, string) {
 	popped, moved := newDeliveries("queue"), newDeliveries("reliable queue")
@@ -72,7 +72,7 @@ func pushJob(c *client, queue, job string, record *deliveries) {
 
 func popJob(c *client, record *deliveries) {
 	pop := pick(c,
-		command{"BLPOP", "queue:empty", popQueue, "0.05"},
+		command{"BLPOP", "{queue}:empty", popQueue, "0.05"},
 		command{"BLPOP", popQueue, "1"},
 		command{"BRPOP", popQueue, "0.01"},
 		command{"LPOP", popQueue},
