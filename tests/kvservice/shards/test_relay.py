@@ -295,6 +295,36 @@ def test_a_script_runs_with_the_rights_and_the_database_of_its_caller(cluster: C
     assert cluster.by_number[1].machine.databases[4].get(b"b") == 1
 
 
+def test_a_blocked_client_loses_its_wait_with_its_rights(cluster: Cluster) -> None:
+    admin, client = cluster.client(), cluster.client(2)
+    admin("ACL SETUSER worker on nopass ~* +@all", seconds=1)
+    assert client("AUTH worker x", "BLPOP b 0") == [OK]
+    assert admin("ACL SETUSER worker -blpop", seconds=1) == [OK]
+    assert (client(), cluster.count(BlockedClientTable)) == (["NOPERM"], [0, 0, 0])
+
+
+def test_a_client_that_tracked_keys_of_one_shard_is_disconnected() -> None:
+    cluster = Cluster(is_sharded=False)
+    # The plain port allows tracking only until the cluster is prepared.
+    client = cluster.client(routing=Routing.LOCAL)
+    client("HELLO 3", "CLIENT TRACKING ON")
+    client.session.routing = Routing.RELAYED
+    assert client.session.tracking is not None
+    cluster.move(b=1)
+    client("GET b")
+    assert client.session.is_closed
+
+
+def test_a_stale_read_needs_no_leader_on_the_other_shard(cluster: Cluster) -> None:
+    client = cluster.client()
+    client("SET b 1")
+    cluster.by_number[1].node.reads_at_once = False
+    cluster.by_number[1].lead(None, 9)
+    assert cluster.client()("GET b") == []
+    client.session.is_stale = True
+    assert client("GET b") == [b"1"]
+
+
 def test_a_full_shard_refuses_only_the_writes_to_its_own_keys(cluster: Cluster) -> None:
     cluster.home.replica.status.maxmemory = 1
     cluster.home.replica.make_room = lambda *_: False
