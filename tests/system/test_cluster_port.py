@@ -116,7 +116,7 @@ def test_redis_cli_finds_the_cluster_in_order(cluster):
 
 
 def test_redirections_follow_a_new_leader_of_the_owner(tmp_path):
-    with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "5000")) as cluster:
+    with ShardProcesses(tmp_path, shards=2, nodes=2, options=("--election-timeout-ms", "2000")) as cluster:
         key, owner = cluster.key_on(1), cluster[1]
         [successor] = owner.followers()
         owner.ctl("transfer", successor.name)
