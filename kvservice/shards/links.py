@@ -32,6 +32,8 @@ PATIENCE_TICKS: Final = 30
 INBOUND_PATIENCE_TICKS: Final = 300
 """Longer, because the pings of a dialer wait behind a large parcel."""
 PAUSE_TICKS_MAX: Final = 10
+GREETING_SECONDS: Final = 10.0
+"""A stream that is not admitted by then is closed, because it takes up one of the peer port's calls."""
 
 Handler = Callable[[Link, bytes], None]
 
@@ -233,6 +235,8 @@ class Links:
         link = Link(self._received, self._accepted_ended, is_inbound=True)
         link.stream = stream
         self._accepted.append(link)
+        # Not by ticks: a node without a plan has none, and any message would restart their count.
+        self._replica.timers.after(GREETING_SECONDS, lambda: None if link.is_open else link.close("not admitted"))
         return link
 
     def _greeted(self, link: Link, greeting: Greeting) -> None:

@@ -243,6 +243,7 @@ class Relay:
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.replica.timers.now(),
+            self.replica.this_node.rights.revision,
         )
 
     def _reply_received(self, link: Link, payload: bytes) -> None:

@@ -43,6 +43,8 @@ class Request(msgspec.Struct, array_like=True):
     skips_slow_log: bool
     seconds: float
     """The time that is left until the client's deadline."""
+    acl_revision: int
+    """The revision of the users by which the client was authenticated, and found to be unrestricted or not."""
 
 
 class Action(IntEnum):

@@ -18,7 +18,16 @@ from functools import partial
 from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.errors import Busy, Moved, OutcomeUnknownError, Overloaded, RedanError, RequestError, Unblocked
+from kvservice.errors import (
+    Busy,
+    Moved,
+    OutcomeUnknownError,
+    Overloaded,
+    RedanError,
+    RequestError,
+    ShardUnreachable,
+    Unblocked,
+)
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -28,6 +37,7 @@ from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
 from kvservice.shards.relay_messages import Action, Messages, Request
 from kvservice.state_machine.tables.shards import ShardTable
+from kvservice.state_machine.tables.users import UserTable
 
 
 def watch_of(args: Args) -> bytes:
@@ -174,6 +184,9 @@ class Relayed:
     def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
         if not 0 <= request.db < len(self._replica.machine.databases):
             return RequestError(f"shard {self._table.number} has no database {request.db}")
+        # A node that is cut off from its own leader still has links, and would serve a deleted user for ever.
+        if request.acl_revision < self._replica.machine.tables.of(UserTable).revision:
+            return ShardUnreachable(f"this node does not have the users of shard {self._table.number} yet")
         return Overloaded() if link.queued_bytes > messages.QUEUED_BYTES_MAX else None
 
     def _watch_name(self, caller: _Caller, args: Args) -> bytes:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from msgspec import msgpack
 
@@ -10,6 +12,7 @@ from kvservice.commands.internal.shard_plans import UNPREPARE
 from kvservice.errors import OutcomeUnknownError, ShardUnreachable
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import OK
+from kvservice.protocol.session import Routing
 from kvservice.shards.link import CLAIMS, PUBLISHED
 from kvservice.state_machine.shard_plan import HOME_SLOT, ShardState
 from tests.kvservice.fake_node import texts
@@ -248,6 +251,30 @@ def test_a_change_that_a_shard_lacks_is_unknown_and_arrives_later(network: Netwo
     two.node.is_leader = True
     network.run(1)
     assert two.replica.this_node.rights.find(b"app")
+
+
+def test_a_node_with_outdated_users_relays_nothing(network: Network) -> None:
+    stale = network.add(3, "three", "d:1")
+    network.run(1)
+    assert network.home.say("ACL SETUSER app on >secret +@all ~* &*", 0.3) == [OK]
+    client = stale.peer()
+    client.routing = Routing.RELAYED
+    stale.send(client, "AUTH app secret", "SET k 1")
+    network.run(0.3)
+    assert client.taken() == [OK, OK]
+    stale.node.is_leader = False
+    assert network.home.say("ACL DELUSER app", 0.3) == [1]
+    stale.send(client, "SET k 2")
+    network.run(15)
+    assert texts(client.taken()) == ["CLUSTERDOWN this node does not have the users of shard 0 yet"]
+    assert network.home.ask(b"GET", b"k") == b"1"
+
+
+def test_a_stream_that_is_never_admitted_is_closed_also_without_a_plan() -> None:
+    network, receiver = Network(), Mock()
+    network.dial("a:1", receiver)
+    network.run(11)
+    receiver.ended.assert_called_once()
 
 
 def test_only_shard_0_applies_a_change_of_the_settings(network: Network) -> None:
