@@ -6,14 +6,17 @@ Leaves to the caller: asserting.
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import random
 import shutil
 import socket
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout, suppress
 from io import StringIO
 from pathlib import Path
 from types import TracebackType
@@ -31,6 +34,8 @@ from tests.harness.process import POLL_S, TIMEOUT_S, NodeProcess
 REDIS_ERRORS: Final = (redis.RedisError, OSError)
 FREE_PORTS: Final = range(20_000, 32_000)
 PORT_TRIES: Final = 200
+PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()}"
+"""Holds the position in FREE_PORTS of the next port."""
 POLL_S_MAX: Final = 0.05
 
 
@@ -239,26 +244,28 @@ class Writer(threading.Thread):
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that nobody listens on now.
+    """Return ports that nobody listens on now, and that no other test has been given lately.
 
-    They lie below those that the kernel hands out, so that they are still free when a node comes back to its own.
+    They lie below those that the kernel hands out, and all test processes take them in turn through one file. So a port
+    stays free until its server has started, and while that is down.
     """
-    sockets: list[socket.socket] = []
-    try:
-        for port in random.sample(FREE_PORTS, PORT_TRIES):
-            one = socket.socket()
-            try:
-                one.bind(("127.0.0.1", port))
-            except OSError:
-                one.close()
-                continue
-            sockets.append(one)
-            if len(sockets) == count:
-                return [int(one.getsockname()[1]) for one in sockets]
+    found: list[int] = []
+    with PORT_TURN.open("a+") as turn:
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        turn.seek(0)
+        first = int(turn.read() or random.randrange(len(FREE_PORTS)))
+        for place in range(first, first + PORT_TRIES):
+            port = FREE_PORTS[place % len(FREE_PORTS)]
+            with socket.socket() as probe, suppress(OSError):
+                probe.bind(("127.0.0.1", port))
+                found.append(port)
+            if len(found) == count:
+                break
+        turn.truncate(0)
+        turn.write(str(place + 1))
+    if len(found) < count:
         raise RuntimeError(f"no {count} ports are free")
-    finally:
-        for one in sockets:
-            one.close()
+    return found
 
 
 def store(client: redis.Redis, key: str, value: str | bytes) -> None:

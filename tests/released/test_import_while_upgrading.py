@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def test_what_needs_level_3_is_listed_whichever_version_leads(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes")
+    cluster = ClusterProcesses(tmp_path, 2, "--enable-debug-command", "yes", "--election-timeout-ms", "2000")
     released_program("b11048f").is_run_by(cluster["n1"])
     commands = """MSETEX 2 a 1 b 2 NX PXAT 4000000000000; HSETEX h KEEPTTL FIELDS 1 f 1.5;
         HSETEX h FNX FIELDS 2 g 1 i 2; HGETDEL h FIELDS 1 i; DELEX b; XADD s KEEPREF MAXLEN 5 1-1 f v;

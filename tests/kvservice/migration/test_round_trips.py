@@ -32,6 +32,7 @@ each_server = pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server
 SEED = 1
 NOT_REPLAYED_EXACTLY = {"bitfield", "geosearchstore", "georadius", "georadiusbymember", "pfadd", "pfmerge", "pfcount"}
 """Redis does not replicate a BITFIELD that only creates its key. Stored distances and cached counts differ anyway."""
+DURATION_AT = {b"HEXPIRE": 2, b"HPEXPIRE": 2, b"XCLAIM": 4, b"XAUTOCLAIM": 4}
 
 
 def random_calls(seed: int, *, are_replayed: bool) -> Iterator[Call]:
@@ -65,11 +66,11 @@ def random_calls(seed: int, *, are_replayed: bool) -> Iterator[Call]:
 
 
 def lasting(call: Call) -> Call:
-    """Return a call with its short times to live extended, so that the data does not depend on the test's speed."""
+    """Return a call with short TTLs and idle times extended, so that the data does not depend on the test's speed."""
     words = [word.upper() for word in call]
     for at in range(2, len(call)):
         if words[at].isdigit() and 0 < int(words[at]) <= 100_000:
-            if words[at - 1] in (b"EX", b"PX") or (at == 2 and words[0] in (b"HEXPIRE", b"HPEXPIRE")):
+            if words[at - 1] in (b"EX", b"PX", b"CLAIM") or at == DURATION_AT.get(words[0]):
                 call[at] += b"000000"
             elif words[at - 1] == b"IDMP-DURATION":
                 call[at] = b"%d" % (int(words[at]) + 10_000)
