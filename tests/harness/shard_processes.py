@@ -6,8 +6,10 @@ Leaves to the caller: asserting.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from functools import partial
 from io import StringIO
 from itertools import count
 from pathlib import Path
@@ -16,6 +18,7 @@ import redis
 
 from kvservice.cli.program import run_command
 from kvservice.keyspace.slots import slot_of
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 
@@ -81,13 +84,25 @@ class ShardProcesses:
 
     def prepare(self) -> None:
         """Turn the rules of shards on."""
-        self[0].until(lambda: all(node.has_said("feature_level_reached") for node in self[0].running()), "the level")
+        for node in self[0].running():
+            self[0].until(partial(node.has_said, "feature_level_reached", feature_level=NEWEST_LEVEL), "the level")
         self.shard_ctl("prepare")
 
     def rebalance(self, shards: int) -> None:
         """Spread the slots over shards 0 to ``shards - 1``, and wait until all their nodes show the same map."""
         self.shard_ctl("rebalance", "--shards", str(shards))
+        # FLUSHALL and FUNCTION are refused until a shard's own copy of the plan is done.
+        goal_version = self._listed(self.nodes()[0])["goal_version"]
+        for node in [node for number in range(shards) for node in self[number].running()]:
+            self[0].until(partial(self._is_done_at, node, goal_version), "every copy of the plan to be done")
         self.until_maps_agree()
+
+    def _listed(self, node: ClusterNode) -> dict:
+        return json.loads(self.shard_ctl("list", "-o", "json", at=node))
+
+    def _is_done_at(self, node: ClusterNode, goal_version: int) -> bool:
+        listed = self._listed(node)
+        return listed["is_done"] and listed["goal_version"] == goal_version
 
     def until_maps_agree(self) -> None:
         """Wait until every running node names the same master for each slot."""

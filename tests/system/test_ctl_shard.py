@@ -68,7 +68,9 @@ def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
     with ShardProcesses(tmp_path, options=("--fsync", "os")) as cluster:
         cluster.prepare()
         cluster.start(1)
-        assert "not done in time" in refusal(cluster, "move", "0-9, 20", "--to", "1", "--timeout", "3")
+        # On a busy machine the time may run out before the plan is written.
+        move = ("move", "0-9, 20", "--to", "1", "--timeout", "3")
+        cluster[0].until(lambda: "not done in time" in refusal(cluster, *move), "the command to give up")
         cluster[0].until(lambda: "fsync = always" in listed(cluster)["shards"][0]["problem"], "the reason")
         assert listed(cluster)["slots_to_move"] == 11
         assert "the plan is done" in cluster.shard_ctl("stop")

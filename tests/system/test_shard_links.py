@@ -14,7 +14,7 @@ from tests.harness.shard_processes import ShardProcesses
 def test_a_shard_follows_shard_0_through_a_failover(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("a secret that is long enough")
-    options = ("--cluster-secret-file", str(secret))
+    options = ("--cluster-secret-file", str(secret), "--election-timeout-ms", "2000")
     with ShardProcesses(tmp_path, nodes=3, options=options) as shards:
         home = shards[0]
         shards.prepare()
@@ -35,7 +35,7 @@ def test_a_shard_follows_shard_0_through_a_failover(tmp_path: Path) -> None:
 
             def is_heard() -> bool:
                 # A message is lost if the link changes just then.
-                follower.client().publish("news", "after")
+                home.running()[0].client().publish("news", "after")
                 return subscriber.get_message(timeout=1) is not None
 
             home.until(is_heard, "a message crosses the shards")
