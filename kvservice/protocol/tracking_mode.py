@@ -11,7 +11,17 @@ MODE_OF_CACHING: Final = {b"YES": "optin", b"NO": "optout"}
 class TrackingMode:
     """The tracking options of one client."""
 
-    __slots__ = ("asks", "has_added_data", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect")
+    __slots__ = (
+        "asks",
+        "has_added_data",
+        "is_broadcast",
+        "is_broken",
+        "is_marked",
+        "may_have_cached",
+        "no_loop",
+        "prefixes",
+        "redirect",
+    )
 
     def __init__(self) -> None:
         self.is_broadcast = False
@@ -23,6 +33,8 @@ class TrackingMode:
         """Whether CACHING was sent for the next command."""
         self.has_added_data = False
         """Whether the client's last command may have taken memory above maxmemory."""
+        self.may_have_cached = True
+        """False for a client in OPTIN mode that has never sent CLIENT CACHING YES."""
         self.no_loop = False
         """NOLOOP: no invalidations for the client's own writes."""
         self.redirect = 0

@@ -74,7 +74,7 @@ class ShardRouting:
             return session.routing is Routing.REDIRECTED and self._redirect(session, commands)
         if session.pending:
             self._connections.hold(session, commands)
-        elif session.tracking is not None:
+        elif session.tracking is not None and session.tracking.may_have_cached:
             # It began with one shard, and would miss the invalidations of the others. A client then drops its cache.
             session.close(after_replies=False)
         else:

@@ -103,9 +103,7 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
         cluster.start(1, 2)
         cluster[0].until(lambda: plain.info("cluster")["cluster_enabled"], "the plain port to show a cluster")
         address = "{}:{}".format(*node.addresses["resp"])
-        # rueidis turns on client tracking for every connection, which the plain port refuses.
-        seeds = dict.fromkeys(LIBRARIES, address) | {"rueidis": "{}:{}".format(*node.addresses["cluster"])}
-        counters = [Counter(library, increment_with(library, seed, stack)) for library, seed in seeds.items()]
+        counters = [Counter(library, increment_with(library, address, stack)) for library in LIBRARIES]
         counters += [Counter("plain", stack.enter_context(node.client()).incr), Counter("gRPC", grpc.increment)]
 
         def count_on():

@@ -6,9 +6,10 @@ Reference: Redis `tracking.c` and `clientCommand`, for the texts and the order o
 from __future__ import annotations
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.errors import RequestError
+from kvservice.errors import NotWithShards, RequestError
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply, SetReply
+from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import MODE_OF_CACHING, TrackingMode
 
@@ -23,6 +24,7 @@ def tracking(call: ServerCall, args: Args) -> Reply:
         _check(mode, prefixes, asks, present)
         mode.asks = asks.pop() if asks else ""
         mode.prefixes = dict.fromkeys(prefixes or [b""] * mode.is_broadcast)
+        mode.may_have_cached = mode.asks != "optin" or (present is not None and present.may_have_cached)
         if present is not None:
             # Prefixes add up.
             mode.prefixes = present.prefixes | mode.prefixes
@@ -120,7 +122,11 @@ def caching(call: ServerCall, args: Args) -> Reply:
         raise RequestError(
             f"CLIENT CACHING {word.decode()} is only valid when tracking is enabled in {wanted.upper()} mode."
         )
-    mode.is_marked = True
+    if call.session.routing is Routing.RELAYED and call.node.shard_map.plan is not None:
+        # rueidis ignores this reply, and would cache what it reads next without ever getting an invalidation.
+        call.ends_session = True
+        raise NotWithShards("with shards, client-side caching works only on the cluster port (cluster_addr)")
+    mode.is_marked = mode.may_have_cached = True
     return OK
 
 

@@ -303,15 +303,32 @@ def test_a_blocked_client_loses_its_wait_with_its_rights(cluster: Cluster) -> No
     assert (client(), cluster.count(BlockedClientTable)) == (["NOPERM"], [0, 0, 0])
 
 
-def test_a_client_that_tracked_keys_of_one_shard_is_disconnected() -> None:
+@pytest.mark.parametrize(
+    ("lines", "is_closed"),
+    [
+        (["CLIENT TRACKING ON"], True),
+        (["CLIENT TRACKING ON OPTIN"], False),
+        (["CLIENT TRACKING ON OPTIN", "CLIENT CACHING YES", "GET b"], True),
+        (["CLIENT TRACKING ON", "GET b", "CLIENT TRACKING ON OPTIN"], True),
+    ],
+)
+def test_a_client_that_may_have_cached_keys_of_one_shard_is_disconnected(lines: list[str], is_closed: bool) -> None:
     cluster = Cluster(is_sharded=False)
     # The plain port allows tracking only until the cluster is prepared.
     client = cluster.client(routing=Routing.LOCAL)
-    client("HELLO 3", "CLIENT TRACKING ON")
+    client("HELLO 3", *lines)
     client.session.routing = Routing.RELAYED
     assert client.session.tracking is not None
     cluster.move(b=1)
     client("GET b")
+    assert client.session.is_closed == is_closed
+
+
+def test_optin_is_accepted_on_the_plain_port_until_the_client_wants_to_cache(cluster: Cluster) -> None:
+    client = cluster.client()
+    assert client("CLIENT TRACKING ON BCAST PREFIX optin") == ["ERR"]
+    assert client("CLIENT TRACKING ON OPTIN", "SET b 1", "GET b") == [OK, OK, b"1"]
+    assert client("CLIENT CACHING YES", "GET b") == ["ERR"], "the read that it would cache is not answered"
     assert client.session.is_closed
 
 
