@@ -4,57 +4,58 @@
 # source: redan/migration/v1/migration.proto
 # Protobuf Python Version: 7.35.1
 """Generated protocol buffer code."""
-
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import descriptor_pool as _descriptor_pool
 from google.protobuf import runtime_version as _runtime_version
 from google.protobuf import symbol_database as _symbol_database
 from google.protobuf.internal import builder as _builder
-
 _runtime_version.ValidateProtobufRuntimeVersion(
-    _runtime_version.Domain.PUBLIC, 7, 35, 1, "", "redan/migration/v1/migration.proto"
+    _runtime_version.Domain.PUBLIC,
+    7,
+    35,
+    1,
+    '',
+    'redan/migration/v1/migration.proto'
 )
 # @@protoc_insertion_point(imports)
 
 _sym_db = _symbol_database.Default()
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(
-    b'\n"redan/migration/v1/migration.proto\x12\x12redan.migration.v1"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t"s\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t"\x7f\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\x12\x15\n\rfeature_level\x18\x03 \x01(\r\x12\x12\n\nhas_shards\x18\x04 \x01(\x08"\x90\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c"Z\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r"H\n\x0fHoldPlanRequest\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12\x0e\n\x06holder\x18\x02 \x01(\t\x12\x0f\n\x07seconds\x18\x03 \x01(\r"\x12\n\x10HoldPlanResponse2\xe6\x03\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponse\x12U\n\x08HoldPlan\x12#.redan.migration.v1.HoldPlanRequest\x1a$.redan.migration.v1.HoldPlanResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3'
-)
+
+
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"redan/migration/v1/migration.proto\x12\x12redan.migration.v1\"8\n\x07Refusal\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x11ImportKeysRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0f\n\x07records\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"\x7f\n\x12ImportKeysResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\x12\x15\n\rfeature_level\x18\x03 \x01(\r\x12\x12\n\nhas_shards\x18\x04 \x01(\x08\"\x90\x01\n\x12ImportPieceRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0e\n\x06record\x18\x02 \x01(\x0c\x12\x0f\n\x07replace\x18\x03 \x01(\x08\x12\x16\n\x0ehold_deadlines\x18\x04 \x01(\x08\x12\r\n\x05\x66irst\x18\x05 \x01(\x08\x12\x0c\n\x04last\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"U\n\x13ImportPieceResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0f\n\x07\x65xpired\x18\x02 \x01(\r\"1\n\x0fReplayedCommand\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04\x61rgs\x18\x02 \x03(\x0c\"Z\n\rReplayRequest\x12\x35\n\x08\x63ommands\x18\x01 \x03(\x0b\x32#.redan.migration.v1.ReplayedCommand\x12\x12\n\nrequest_id\x18\x0f \x01(\t\"O\n\x0eReplayResponse\x12-\n\x08refusals\x18\x01 \x03(\x0b\x32\x1b.redan.migration.v1.Refusal\x12\x0e\n\x06\x66\x61iled\x18\x02 \x01(\r\"9\n\x17ReleaseDeadlinesRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\r\x12\x0c\n\x04slot\x18\x02 \x01(\r\"-\n\x18ReleaseDeadlinesResponse\x12\x11\n\tnext_slot\x18\x01 \x01(\r\"H\n\x0fHoldPlanRequest\x12\x14\n\x0cgoal_version\x18\x01 \x01(\x04\x12\x0e\n\x06holder\x18\x02 \x01(\t\x12\x0f\n\x07seconds\x18\x03 \x01(\r\"\x12\n\x10HoldPlanResponse2\xe6\x03\n\x10MigrationService\x12[\n\nImportKeys\x12%.redan.migration.v1.ImportKeysRequest\x1a&.redan.migration.v1.ImportKeysResponse\x12^\n\x0bImportPiece\x12&.redan.migration.v1.ImportPieceRequest\x1a\'.redan.migration.v1.ImportPieceResponse\x12O\n\x06Replay\x12!.redan.migration.v1.ReplayRequest\x1a\".redan.migration.v1.ReplayResponse\x12m\n\x10ReleaseDeadlines\x12+.redan.migration.v1.ReleaseDeadlinesRequest\x1a,.redan.migration.v1.ReleaseDeadlinesResponse\x12U\n\x08HoldPlan\x12#.redan.migration.v1.HoldPlanRequest\x1a$.redan.migration.v1.HoldPlanResponseB\xc8\x01\n\x15io.redan.migration.v1B\x0eMigrationProtoP\x01Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\xaa\x02\x12Redan.Migration.V1\xca\x02\x12Redan\\Migration\\V1\xe2\x02\x1bRedan\\Migration\\V1\\Metadata\xea\x02\x14Redan::Migration::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
-_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, "redan.migration.v1.migration_pb2", _globals)
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'redan.migration.v1.migration_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
-    _globals["DESCRIPTOR"]._loaded_options = None
-    _globals[
-        "DESCRIPTOR"
-    ]._serialized_options = b"\n\025io.redan.migration.v1B\016MigrationProtoP\001Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\252\002\022Redan.Migration.V1\312\002\022Redan\\Migration\\V1\342\002\033Redan\\Migration\\V1\\Metadata\352\002\024Redan::Migration::V1"
-    _globals["_REFUSAL"]._serialized_start = 58
-    _globals["_REFUSAL"]._serialized_end = 114
-    _globals["_IMPORTKEYSREQUEST"]._serialized_start = 116
-    _globals["_IMPORTKEYSREQUEST"]._serialized_end = 231
-    _globals["_IMPORTKEYSRESPONSE"]._serialized_start = 233
-    _globals["_IMPORTKEYSRESPONSE"]._serialized_end = 360
-    _globals["_IMPORTPIECEREQUEST"]._serialized_start = 363
-    _globals["_IMPORTPIECEREQUEST"]._serialized_end = 507
-    _globals["_IMPORTPIECERESPONSE"]._serialized_start = 509
-    _globals["_IMPORTPIECERESPONSE"]._serialized_end = 594
-    _globals["_REPLAYEDCOMMAND"]._serialized_start = 596
-    _globals["_REPLAYEDCOMMAND"]._serialized_end = 645
-    _globals["_REPLAYREQUEST"]._serialized_start = 647
-    _globals["_REPLAYREQUEST"]._serialized_end = 737
-    _globals["_REPLAYRESPONSE"]._serialized_start = 739
-    _globals["_REPLAYRESPONSE"]._serialized_end = 818
-    _globals["_RELEASEDEADLINESREQUEST"]._serialized_start = 820
-    _globals["_RELEASEDEADLINESREQUEST"]._serialized_end = 877
-    _globals["_RELEASEDEADLINESRESPONSE"]._serialized_start = 879
-    _globals["_RELEASEDEADLINESRESPONSE"]._serialized_end = 924
-    _globals["_HOLDPLANREQUEST"]._serialized_start = 926
-    _globals["_HOLDPLANREQUEST"]._serialized_end = 998
-    _globals["_HOLDPLANRESPONSE"]._serialized_start = 1000
-    _globals["_HOLDPLANRESPONSE"]._serialized_end = 1018
-    _globals["_MIGRATIONSERVICE"]._serialized_start = 1021
-    _globals["_MIGRATIONSERVICE"]._serialized_end = 1507
+  _globals['DESCRIPTOR']._loaded_options = None
+  _globals['DESCRIPTOR']._serialized_options = b'\n\025io.redan.migration.v1B\016MigrationProtoP\001Z>github.com/redan-kv/redan/proto/redan/migration/v1;migrationv1\252\002\022Redan.Migration.V1\312\002\022Redan\\Migration\\V1\342\002\033Redan\\Migration\\V1\\Metadata\352\002\024Redan::Migration::V1'
+  _globals['_REFUSAL']._serialized_start=58
+  _globals['_REFUSAL']._serialized_end=114
+  _globals['_IMPORTKEYSREQUEST']._serialized_start=116
+  _globals['_IMPORTKEYSREQUEST']._serialized_end=231
+  _globals['_IMPORTKEYSRESPONSE']._serialized_start=233
+  _globals['_IMPORTKEYSRESPONSE']._serialized_end=360
+  _globals['_IMPORTPIECEREQUEST']._serialized_start=363
+  _globals['_IMPORTPIECEREQUEST']._serialized_end=507
+  _globals['_IMPORTPIECERESPONSE']._serialized_start=509
+  _globals['_IMPORTPIECERESPONSE']._serialized_end=594
+  _globals['_REPLAYEDCOMMAND']._serialized_start=596
+  _globals['_REPLAYEDCOMMAND']._serialized_end=645
+  _globals['_REPLAYREQUEST']._serialized_start=647
+  _globals['_REPLAYREQUEST']._serialized_end=737
+  _globals['_REPLAYRESPONSE']._serialized_start=739
+  _globals['_REPLAYRESPONSE']._serialized_end=818
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_start=820
+  _globals['_RELEASEDEADLINESREQUEST']._serialized_end=877
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_start=879
+  _globals['_RELEASEDEADLINESRESPONSE']._serialized_end=924
+  _globals['_HOLDPLANREQUEST']._serialized_start=926
+  _globals['_HOLDPLANREQUEST']._serialized_end=998
+  _globals['_HOLDPLANRESPONSE']._serialized_start=1000
+  _globals['_HOLDPLANRESPONSE']._serialized_end=1018
+  _globals['_MIGRATIONSERVICE']._serialized_start=1021
+  _globals['_MIGRATIONSERVICE']._serialized_end=1507
 # @@protoc_insertion_point(module_scope)
