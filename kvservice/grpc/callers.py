@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 NEEDS: Final = {
     "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
     "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN", "ListShards": b"INFO",
+    "ReadShards": b"RESTORE",
 }  # fmt: skip
 """For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
 

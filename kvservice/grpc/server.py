@@ -229,7 +229,7 @@ class ApiServer:
             _register(
                 server,
                 backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
-                _backup_calls(self.gate, BackupService(backend)),
+                _backup_calls(self.gate, BackupService(backend), self._replica),
             ),
             _register(server, migration.SERVICE, migration.migration_calls(self.gate, backend)),
             _register(server, repair.SERVICE, repair.repair_calls(self.gate, backend, self._vitals)),
@@ -358,14 +358,14 @@ def _cluster_calls(gate: Gate, service: ClusterService, replica: Replica) -> Map
     }
 
 
-def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
+def _backup_calls(gate: Gate, service: BackupService, replica: Replica) -> Mapping[str, Any]:
     """Return a handler factory for each method of BackupService."""
     return {
         "BeginBackup": lambda method: unary(gate, method, service.begin_backup),
         "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
         "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
         "RecordBackup": lambda method: unary(gate, method, service.record_backup),
-        "ReadShards": lambda method: unary(gate, method, service.read_shards),
+        "ReadShards": lambda method: unary(gate, method, guarded(replica, method.name, service.read_shards)),
         "AdoptPlan": lambda method: unary(gate, method, service.adopt_plan),
     }
 

@@ -34,6 +34,7 @@ SERVICES = [
     "redan.kv.v1.KVService",
     "redan.migration.v1.MigrationService",
     "redan.repair.v1.RepairService",
+    "redan.shard.v1.ShardService",
 ]
 BUF = shutil.which("buf") or shutil.which("buf", path=str(Path(sys.executable).parent))
 needs_buf = pytest.mark.skipif(BUF is None, reason="buf is not installed")

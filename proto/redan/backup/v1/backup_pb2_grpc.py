@@ -105,7 +105,7 @@ class BackupServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadShards(self, request, context):
-        """Returns what this node knows of the cluster's shards. Any user may call it.
+        """Returns what this node knows of the cluster's shards. An import needs it, so it is for every user who may RESTORE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
