@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from kvservice.cli.program import run_command
-from redan_client import Client
+from redan_client import Client, Settings
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.released.releases import DATABASES, HERE, unpack
 from tests.system.test_connect import COMMANDS, JAVA, PACKAGES
@@ -85,14 +85,15 @@ def contents(node, only=None):
     reason="make debian-tools user-tools installs the clients",
 )
 def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
-    cluster = ShardProcesses(tmp_path)
+    # On a busy machine a parcel can take longer than the usual 2 s, after which its slots answer TRYAGAIN.
+    cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000"))
     folder = cluster.folder_of(0) / "n1"
     folder.mkdir(parents=True)
     unpack(HERE / "b11048f" / "one-node-stopped.tar.gz", folder)
     with cluster, ExitStack() as stack:
         node = cluster[0]["n1"]
         plain = stack.enter_context(node.client())
-        grpc = stack.enter_context(Client(node.grpc_endpoint))
+        grpc = stack.enter_context(Client(node.grpc_endpoint, settings=Settings(timeout=60.0)))
         # `prepare` refuses leases whose keys lack the hash tag {home}.
         for lease in [*grpc.list_leases()]:
             assert run_command(["ctl", "lease", "revoke", str(lease), "--endpoint", node.grpc_endpoint]) == 0

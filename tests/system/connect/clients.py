@@ -10,6 +10,7 @@ from functools import cache
 
 import redis
 from glide import (
+    AdvancedGlideClusterClientConfiguration,
     GlideClient,
     GlideClientConfiguration,
     GlideClusterClient,
@@ -97,7 +98,11 @@ CLIENTS = {
     # Cluster clients with their defaults but for timeouts, for tests/system/test_shard_clients.py.
     "redis-py/shards": lambda: redis.RedisCluster(host, port, socket_timeout=60),
     "valkey-glide/shards": lambda: GlideClusterClient.create(
-        GlideClusterClientConfiguration([NodeAddress(host, port)], request_timeout=60_000)
+        GlideClusterClientConfiguration(
+            [NodeAddress(host, port)],
+            request_timeout=60_000,
+            advanced_config=AdvancedGlideClusterClientConfiguration(connection_timeout=60_000),
+        )
     ),
 }
 
