@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 SLOTS_MAX: Final = 256
 KEYS_MAX: Final = 2_000
 BYTES_MAX: Final = 256 * 1024
-"""The limits of a parcel, unless its only slot is larger. Its slots then pause for about 30 ms."""
+"""The limits of a parcel, unless its only slot is larger. Its slots pause until it has arrived."""
 CHUNKS_A_CALL: Final = 4
 SKEW_MS_MAX: Final = 1_000
 """A move advances the clock of the shard that is behind, so its keys may expire this much too early."""

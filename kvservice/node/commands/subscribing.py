@@ -22,7 +22,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD
 
 POLL_SECONDS: Final = 0.01
-"""How often SSUBSCRIBE checks whether its slot has arrived. A move aims at a pause of 30 ms."""
+"""How often SSUBSCRIBE checks whether its slot has arrived."""
 
 command = CommandGroup("pubsub", plane=Plane.SERVER)
 
