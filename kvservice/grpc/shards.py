@@ -156,6 +156,8 @@ class ShardService:
                 found = enumerate(map(Size, numbers[::2], numbers[1::2]), slot)
                 sizes |= {each: size for each, size in found if size.keys}
                 slot += len(numbers) // 2
+                # This node may have answered at once, and then nothing else has run since the last call.
+                await asyncio.sleep(0)
         return sizes
 
     async def _ask(self, number: int, args: Args) -> Reply:

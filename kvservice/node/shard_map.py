@@ -163,7 +163,10 @@ class ShardMap:
             # A claim for a shard that is not in the plan yet counts when the plan arrives.
             if owner not in known:
                 continue
-            if max(epochs[first : last + 1]) < epoch:
+            known_epochs = set(epochs[first : last + 1])
+            if min(known_epochs) >= epoch:
+                continue
+            if max(known_epochs) < epoch:
                 count = last + 1 - first
                 owners[first : last + 1], epochs[first : last + 1] = bytes([owner]) * count, [epoch] * count
                 continue

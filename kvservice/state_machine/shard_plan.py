@@ -24,7 +24,8 @@ HOME: Final = 0
 HOME_SLOT: Final = slot_of(b"{home}")
 """The slot of the keys that can be attached to a lease. It never leaves shard 0."""
 
-_RUN: Final = re.compile(rb"(.)\1*", re.DOTALL)
+_RUN: Final = re.compile(b"|".join(b"\\x%02x+" % value for value in range(256)))
+"""Matches a run of equal bytes, many times faster than a back reference. It is used several times for each parcel."""
 
 
 class ShardState(StrEnum):
