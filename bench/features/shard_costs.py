@@ -1,8 +1,10 @@
 """Processor time per request with 1, 2 and 4 shards of one node each, when every shard gets the same load.
 
 All clusters run all the time and take turns, so that a busy phase of the machine affects them alike. In each round
-one shard is first loaded alone, which shows what its load costs the others, and then all are loaded together. Clients
-connect to the shard that has their keys, as cluster clients do. ``python -m bench.features.shard_costs [--rounds N]``.
+one shard is first loaded alone, which shows what its load costs the others, and then all are loaded together. Last,
+as many separate nodes without shards get that load, which shows what it costs to share this machine's cores and disk.
+Clients connect to the shard that has their keys, as cluster clients do. In brackets is the ratio to one shard or node.
+``python -m bench.features.shard_costs [--rounds N]``.
 
 It does not show that N shards serve N times the requests: that needs a core for each shard and for its clients.
 Leaves to the caller: a machine on which nothing else runs.
@@ -13,18 +15,17 @@ from __future__ import annotations
 import argparse
 import json
 import subprocess
-import sys
-from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from itertools import count
-from statistics import median
+from operator import attrgetter
+from statistics import mean, median
 from typing import Final, NamedTuple
 
 from bench.lib.clusters import RedanCluster
 from bench.lib.load import KEYS, RUN_SECONDS_MAX, VALUE_BYTES
-from bench.lib.report import ROOT
-from bench.lib.servers import cpu_seconds, free_port
+from bench.lib.servers import cpu_seconds
+from bench.lib.shards import start_shards
 from kvservice.keyspace.slots import slot_of
 
 COUNTS: Final = (1, 2, 4)
@@ -43,35 +44,31 @@ class Shard(NamedTuple):
     """A hash tag whose slot it owns."""
 
 
-def ctl(home: RedanCluster, *words: str) -> str:
-    """Run `redan ctl shard`; return its output."""
-    command = [sys.executable, "-m", "kvservice", "ctl", "shard", *words, "--endpoint", home.endpoints[0]]
-    return subprocess.run(
-        command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True, timeout=RUN_SECONDS_MAX
-    ).stdout
+class Costs(NamedTuple):
+    """Microseconds of processor time per request in one round."""
+
+    alone: float
+    others: float
+    """On each shard that gets no load meanwhile."""
+    together: float
+    separate: float
 
 
-def started(stack: ExitStack, shards: int, *, is_prepared: bool = True) -> list[Shard]:
-    """Start a cluster whose shards have equally many slots."""
-    ports = [free_port() for _ in range(shards)]
-    home = stack.enter_context(RedanCluster(1, ["--cluster-addr", f"127.0.0.1:{ports[0]}"]))
-    home.start()
-    if not is_prepared:
-        return [Shard(home.pids[0], home.resp_ports[0], "0")]
-    ctl(home, "prepare")
-    clusters = [home]
-    for number in range(1, shards):
-        options = ["--shard", str(number), "--home", f"127.0.0.1:{home.peer_ports[0]}"]
-        clusters.append(
-            stack.enter_context(RedanCluster(1, [*options, "--cluster-addr", f"127.0.0.1:{ports[number]}"]))
-        )
-        clusters[-1].start_node(0)
-    ctl(home, "rebalance", "--shards", str(shards))
-    listed = json.loads(ctl(home, "list", "--output", "json"))["shards"]
+def started(stack: ExitStack, how_many: int) -> list[Shard]:
+    """Start shards of one node."""
+    shards = start_shards(stack, how_many, nodes=1)
+    listed = json.loads(shards[0].ctl("list", "--output", "json"))["shards"]
     return [
-        Shard(cluster.pids[0], port, _tag_in(shard["slots"]))
-        for cluster, port, shard in zip(clusters, ports, listed, strict=True)
+        Shard(shard.pids[0], shard.cluster_ports[0], _tag_in(row["slots"]))
+        for shard, row in zip(shards, listed, strict=True)
     ]
+
+
+def started_separately(stack: ExitStack) -> Shard:
+    """Start a node without shards."""
+    cluster = stack.enter_context(RedanCluster(1))
+    cluster.start()
+    return Shard(cluster.pids[0], cluster.resp_ports[0], "0")
 
 
 def _tag_in(ranges: list[dict[str, int]]) -> str:
@@ -100,34 +97,48 @@ def spent(all_shards: Sequence[Shard], loaded: Sequence[Shard], name: str, depth
     return [seconds * MICROSECONDS / requests for seconds in used]
 
 
+def one_round(shards: Sequence[Shard], separate: Sequence[Shard], turn: int, load: tuple[str, int, int]) -> Costs:
+    """Load one shard alone, then all shards, then as many nodes without shards."""
+    costs = spent(shards, [shards[turn % len(shards)]], *load)
+    alone = costs.pop(turn % len(shards))
+    return Costs(alone, mean(costs or [0]), mean(spent(shards, shards, *load)), mean(spent(separate, separate, *load)))
+
+
+def cells(found: Sequence[Costs], first: Sequence[Costs]) -> str:
+    """Return the medians of a cluster's rounds, each with the median of its ratios to the first cluster."""
+
+    def with_ratio(figure: Callable[[Costs], float]) -> str:
+        ratio = median(figure(own) / figure(other) for own, other in zip(found, first, strict=True))
+        return f"{median(map(figure, found)):.2f} ({ratio:.2f})"
+
+    alone, together, separate = (with_ratio(attrgetter(name)) for name in ("alone", "together", "separate"))
+    return f"{alone} | {median(costs.others for costs in found):.2f} | {together} | {separate}"
+
+
 def measure(rounds: int, scale: float = 1.0, counts: Sequence[int] = COUNTS) -> None:
-    """Print the medians of each load and cluster."""
+    """Print a row for each load and number of shards."""
     with ExitStack() as stack:
-        clusters = {"not prepared": started(stack, 1, is_prepared=False)}
-        clusters |= {f"{shards} shard{'s' * (shards > 1)}": started(stack, shards) for shards in counts}
-        for shards in clusters.values():
-            spent(shards, shards, "SET", 64, int(KEYS * WARM_UP_DRAWS * scale))
-        print("| load | cluster | µs, loaded alone | µs on each other shard | µs, all loaded |\n|---|---|---|---|---|")
+        separate = [started_separately(stack) for _ in range(max(counts))]
+        clusters = [started(stack, shards) for shards in counts]
+        for nodes in (separate, *clusters):
+            spent(nodes, nodes, "SET", 64, int(KEYS * WARM_UP_DRAWS * scale))
+        print("| load | shards | µs, one loaded | µs on each other | µs, all loaded | µs, as many separate nodes |")
+        print("|---|---|---|---|---|---|")
         for name, depth, requests in LOADS:
             load = name, depth, int(requests * scale)
-            found: dict[tuple[str, str], list[float]] = defaultdict(list)
-            for turn in range(rounds):
-                for label, shards in clusters.items():
-                    costs = spent(shards, [shards[turn % len(shards)]], *load)
-                    found[label, "alone"].append(costs.pop(turn % len(shards)))
-                    found[label, "others"] += costs
-                    found[label, "together"] += spent(shards, shards, *load)
-            for label in clusters:
-                cells = [
-                    f"{median(it):.2f}" if (it := found[label, key]) else "" for key in ("alone", "others", "together")
-                ]
-                print(f"| {name}, pipeline {depth} | {label} | {' | '.join(cells)} |", flush=True)
+            by_round = [
+                [one_round(shards, separate[: len(shards)], turn, load) for shards in clusters]
+                for turn in range(rounds)
+            ]
+            by_cluster = [*zip(*by_round, strict=True)]
+            for shards, found in zip(counts, by_cluster, strict=True):
+                print(f"| {name}, pipeline {depth} | {shards} | {cells(found, by_cluster[0])} |", flush=True)
 
 
 def main() -> None:
     """Measure."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=8, help="how often each cluster gets each load")
+    parser.add_argument("--rounds", type=int, default=15, help="how often each cluster gets each load")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     arguments = parser.parse_args()
     measure(arguments.rounds, arguments.scale)

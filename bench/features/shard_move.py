@@ -3,17 +3,18 @@
 Each side has two shards of one node, which sync every write to disk. The first has all keys, and gives nearly all slots
 to the second: Redan by a plan, Valkey 9.1 by CLUSTER MIGRATESLOTS. Meanwhile one client sends SET after SET of random
 keys that move, and follows MOVED. Another one sets a key whose slot stays. Printed are the seconds until the last slot
-has moved, and the longest waits of both clients in ms. Redan's seconds include the one before its first parcel.
+has moved, and the longest waits of both clients in ms, also while the move is planned. The last row is Redan with
+three nodes in each shard; it has nothing to compare with.
 """
 
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from itertools import count
 from random import Random
 from time import monotonic, perf_counter, sleep
@@ -22,9 +23,9 @@ from typing import Final, NamedTuple
 import hiredis
 
 from bench.apps.deployments import PEERS
-from bench.lib.report import ROOT
 from bench.lib.resp_client import RespClient, key_of, value_of
-from bench.lib.servers import Redan, Redis, free_port
+from bench.lib.servers import Redis, free_port
+from bench.lib.shards import start_shards
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.state_machine.shard_plan import HOME_SLOT
 
@@ -60,24 +61,16 @@ def checked(client: RespClient, *args: bytes | int) -> bytes:
 
 
 @contextmanager
-def redan() -> Iterator[Pair]:
-    """Run two shards of Redan."""
-    ports = free_port(), free_port()
-    with Redan("always", ["--cluster-addr", f"127.0.0.1:{ports[0]}"]) as source:
-
-        def ctl(*words: str, check: bool = False) -> bool:
-            endpoint = ["--endpoint", f"127.0.0.1:{source.grpc_port}"]
-            command = [sys.executable, "-m", "kvservice", "ctl", "shard", *words, *endpoint]
-            return not subprocess.run(command, cwd=ROOT, capture_output=True, check=check).returncode
-
-        source.start()
-        until(lambda: ctl("prepare"))
-        joining = ["--shard", "1", "--home", f"127.0.0.1:{source.peer_port}"]
-        with Redan("always", ["--cluster-addr", f"127.0.0.1:{ports[1]}", *joining]) as target:
-            target.start()
-            move = ["move", ",".join(f"{first}-{last}" for first, last in MOVING), "--to", "1"]
-            until(lambda: ctl(*move, "--dry-run"))
-            yield Pair(ports, lambda: ctl(*move, "--no-wait", check=True))
+def redan(nodes: int) -> Iterator[Pair]:
+    """Run two shards of Redan. Clients connect to their leaders."""
+    with ExitStack() as stack:
+        source, target = start_shards(stack, 2, nodes)
+        slots = ",".join(f"{first}-{last}" for first, last in MOVING)
+        source.ctl("move", slots, "--to", "0")
+        ports = source.cluster_ports[source.leader() or 0], target.cluster_ports[target.leader() or 0]
+        with RespClient(ports[0]) as client:
+            checked(client, b"FLUSHALL")
+        yield Pair(ports, lambda: source.ctl("move", slots, "--to", "1", "--no-wait"))
 
 
 @contextmanager
@@ -153,10 +146,12 @@ def main(say: Callable[[str], object]) -> int:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--without-valkey", action="store_true")
     options = parser.parse_args()
-    say(f"{'':8}{'seconds':>10}{'moving slot ms':>16}{'other slot ms':>16}")
-    for side in (redan,) if options.without_valkey else (valkey, redan):
+    sides: dict[str, Callable[[], AbstractContextManager[Pair]]] = {} if options.without_valkey else {"valkey": valkey}
+    sides |= {"redan": partial(redan, 1), "redan, 3 nodes": partial(redan, 3)}
+    say(f"{'':16}{'seconds':>10}{'moving slot ms':>16}{'other slot ms':>16}")
+    for name, side in sides.items():
         with side() as pair:
-            say("{:8}{:10.1f}{:16.0f}{:16.0f}".format(side.__name__, *measure(pair, options.keys)))
+            say("{:16}{:10.1f}{:16.0f}{:16.0f}".format(name, *measure(pair, options.keys)))
     return 0
 
 

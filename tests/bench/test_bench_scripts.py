@@ -131,8 +131,8 @@ def test_the_cost_of_a_request_is_measured_with_and_without_shards(capsys: pytes
     skip_without_redis()
     shard_costs.measure(rounds=1, scale=0.01, counts=[2])
     rows = [row.split(" | ") for row in capsys.readouterr().out.splitlines()[2:]]
-    assert [row[1] for row in rows] == ["not prepared", "2 shards"] * len(shard_costs.LOADS)
-    assert all(float(row[2]) > 0 for row in rows)
+    assert [row[1] for row in rows] == ["2"] * len(shard_costs.LOADS)
+    assert all(float(row[column].split()[0]) > 0 for row in rows for column in (2, 4, 5))
 
 
 def test_whatever_is_done_to_a_large_collection_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
