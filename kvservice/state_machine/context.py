@@ -18,6 +18,7 @@ from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
+from replication.feature_level import CORRECTED_LEVEL
 
 LONG_ELEMENTS: Final = 10_000
 """A command that processes this many elements counts as long: it takes 2 to 20 ms."""
@@ -75,10 +76,10 @@ class Context:
         """Runs known commands in order, as ``call`` does; SELECT applies to the commands after it."""
         self.delegate: Callable[[CommandSpec, Args], Reply] = _no_machine
         """Runs a command on behalf of the command that wraps it: an exception propagates to the wrapper."""
-        self.once = RequestIdTable()
-        """The first reply to each write with a request id, for deduplication; replicated."""
-        self.tables = StateTables()
+        self.tables = tables = StateTables()
         """Replicated state other than keys."""
+        self.once = RequestIdTable(lambda: clock.stamp_ms if tables.level >= CORRECTED_LEVEL else 0)
+        """The first reply to each write with a request id, for deduplication; replicated."""
         self.replies = ReplyBudget()
         """How much memory the replies of the commands that run now may still take; not part of the state."""
         self.applying = False

@@ -23,13 +23,7 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
-from kvservice.state_machine.tables.request_ids import (
-    HAS_READS,
-    MEASURED_BYTES_MAX,
-    Answer,
-    digest_of,
-    encode_kept_reply,
-)
+from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, digest_of, encode_kept_reply
 from kvservice.state_machine.tables.shards import ShardTable
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
@@ -51,14 +45,15 @@ def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
 @command.internal(ANSWER, -4, "write", level=2)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
-    context.once.load(Answer(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:])))
+    context.once.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
     return OK
 
 
 def _slot_of(context: Context, spec: CommandSpec, command: Args) -> int:
+    """Return the slot by which a retry is routed. A range or a shard channel has one, but no key."""
     shards = context.tables.of(ShardTable)
     try:
-        return NO_SLOT if shards.plan is None else shards.slot_for(spec.keys_of(command))
+        return NO_SLOT if shards.plan is None else shards.slot_for(spec.slot_keys_of(command))
     except RequestError:
         return NO_SLOT
 

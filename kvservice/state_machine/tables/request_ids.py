@@ -2,7 +2,8 @@
 
 This is replicated state, so every node has the same replies, also after a failover or loading a snapshot. The oldest
 are evicted beyond ``REQUESTS_MAX`` or ``BYTES_MAX``. At 1,000 such writes a second, that gives a client 100 seconds to
-retry, which is longer than any reasonable deadline.
+retry, which is longer than any reasonable deadline. Answers that arrive from another shard keep their age, so that its
+old ones do not push out the recent ones of this shard.
 
 Guarantees: the same calls give the same content and digest on every node. A retry gets the first reply only if it is
 the same command on the same database.
@@ -13,8 +14,9 @@ Reference: Raft thesis, section 6.3. It uses client sessions; calls here have no
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
+from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -69,11 +71,13 @@ class Answer(NamedTuple):
     """Encoded; empty if it was too long."""
     slot: int = NO_SLOT
     """With shards, the slot of the command's keys. The answer moves with it."""
+    stamp_ms: int = 0
+    """When the request was answered; 0 below feature level 3."""
 
     @property
     def record(self) -> tuple[bytes | int, ...]:
-        """The fields for a snapshot. Without a slot they are those that earlier versions read."""
-        return self[:3] if self.slot == NO_SLOT else self
+        """The fields for a snapshot. Without a slot and a time they are those that earlier versions read."""
+        return self if self.stamp_ms or self.slot != NO_SLOT else self[:3]
 
     @property
     def cost(self) -> int:
@@ -84,16 +88,23 @@ class Answer(NamedTuple):
     def digest(self) -> int:
         """A checksum of all fields."""
         reply = b"" if self.arguments.endswith(HAS_READS) and len(self.arguments) > DIGEST_BYTES else self.reply
-        return int(google_crc32c.value(self.request_id + self.arguments + reply)) + self.slot - NO_SLOT
+        return int(google_crc32c.value(self.request_id + self.arguments + reply)) + self.slot - NO_SLOT + self.stamp_ms
 
 
 class RequestIdTable:
-    """Answers by request id, oldest first."""
+    """Answers by request id, in the order of arrival. Their time, and then that order, decides which is oldest."""
 
-    def __init__(self) -> None:
+    def __init__(self, stamp_ms: Callable[[], int] = lambda: 0) -> None:
+        self._stamp_ms = stamp_ms
+        """Returns the time for a new answer."""
         self._answers: dict[bytes, Answer] = {}
+        self._newest_ms = self._late_count = 0
+        self._late: dict[bytes, int] = {}
+        """The ids of the answers that arrived after a newer one, each with a rising number."""
+        self._late_heap: list[tuple[int, int, bytes]] = []
+        """Their times, numbers and ids, and those of some that have been removed since."""
         self._by_slot: dict[int, dict[bytes, None]] = {}
-        """The ids of the answers that have a slot, oldest first."""
+        """The ids of the answers that have a slot."""
         self.bytes_used = 0
         self.digest = 0
         """Sum of the digests of all answers."""
@@ -101,7 +112,8 @@ class RequestIdTable:
     def take(self, other: RequestIdTable) -> None:
         """Replace the content with that of another table."""
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
-        self._by_slot = other._by_slot
+        self._by_slot, self._newest_ms = other._by_slot, other._newest_ms
+        self._late, self._late_heap, self._late_count = other._late, other._late_heap, other._late_count
 
     def __len__(self) -> int:
         return len(self._answers)
@@ -129,7 +141,11 @@ class RequestIdTable:
 
     def remember(self, request_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
         """Record the reply to a new request."""
-        self.load(Answer(request_id, arguments, encode_kept_reply(reply), slot))
+        self.remember_encoded(request_id, arguments, encode_kept_reply(reply), slot)
+
+    def remember_encoded(self, request_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
+        """Like ``remember``, for a result of ``encode_kept_reply``."""
+        self.load(Answer(request_id, arguments, reply, slot, self._stamp_ms()))
 
     def load(self, answer: Answer) -> None:
         """Append an answer, and evict the oldest ones beyond the limits."""
@@ -139,23 +155,40 @@ class RequestIdTable:
         self.digest += answer.digest
         if answer.slot != NO_SLOT:
             self._by_slot.setdefault(answer.slot, {})[answer.request_id] = None
+        if answer.stamp_ms >= self._newest_ms:
+            self._newest_ms = answer.stamp_ms
+        else:
+            self._late[answer.request_id] = self._late_count = self._late_count + 1
+            heappush(self._late_heap, (answer.stamp_ms, self._late_count, answer.request_id))
         while len(self._answers) > REQUESTS_MAX or self.bytes_used > BYTES_MAX:
-            self._remove(next(iter(self._answers)))
+            self._remove(self._oldest())
+
+    def _oldest(self) -> bytes:
+        """Return the id of the oldest answer. Only a late one can be older than the first."""
+        first, heap = next(iter(self._answers.values())), self._late_heap
+        while heap and self._late.get(heap[0][2]) != heap[0][1]:
+            heappop(heap)
+        return heap[0][2] if heap and heap[0][0] < first.stamp_ms else first.request_id
 
     def _remove(self, request_id: bytes) -> Answer:
         answer = self._answers.pop(request_id)
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
+        self._late.pop(request_id, None)
         if answer.slot != NO_SLOT:
             del self._by_slot[answer.slot][request_id]
         return answer
 
     def take_out(self, slots: Iterable[int]) -> list[Answer]:
         """Remove and return the answers of some slots."""
-        return [self._remove(request_id) for slot in slots for request_id in [*self._by_slot.get(slot, ())]]
+        taken = [self._remove(request_id) for slot in slots for request_id in [*self._by_slot.get(slot, ())]]
+        if len(self._late_heap) > 2 * len(self._late):
+            self._late_heap = [each for each in self._late_heap if self._late.get(each[2]) == each[1]]
+            heapify(self._late_heap)
+        return taken
 
     def answers(self) -> list[Answer]:
-        """Return all answers, oldest first; they never change."""
+        """Return all answers, in the order of their arrival; they never change."""
         return list(self._answers.values())
 
 

@@ -131,6 +131,29 @@ def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.Monke
     check(table)
 
 
+def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 12)
+    chance, table = random.Random(1), RequestIdTable()
+    expected: list[Answer] = []
+    for step in range(3_000):
+        slot, request_id = chance.randrange(8), b"%d" % chance.randrange(40)
+        if step % 7 == 0:
+            table.take_out([slot])
+            expected = [answer for answer in expected if answer.slot != slot]
+        elif step % 100 == 1:
+            loaded = RequestIdTable()
+            for answer in table.answers():
+                loaded.load(answer)
+            table.take(loaded)
+        elif not table.knows(request_id):
+            expected.append(Answer(request_id, b"", b"", slot, 9 + step // 4 - chance.choice([0, chance.randrange(9)])))
+            table.load(expected[-1])
+            if len(expected) > 12:
+                expected.remove(min(expected, key=lambda answer: answer.stamp_ms))
+        assert table.answers() == expected
+    check(table)
+
+
 def check(table: RequestIdTable) -> None:
     """Raise AssertionError unless the sums agree with the answers."""
     assert table.bytes_used == sum(answer.cost for answer in table.answers())
