@@ -41,6 +41,9 @@ class Report(Struct, frozen=True, omit_defaults=True):
     memory_bytes: int = 0
     memory_bytes_max: int = 0
     policy: str = ""
+    fsync: str = ""
+    databases: int = 0
+    """These two settings decide whether the node's shard may take part in a move."""
     certificate_ends: dict[str, int] = {}
     """Expiry times in seconds since the epoch, by purpose: clients or peers."""
     rotating: list[str] = []

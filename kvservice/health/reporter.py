@@ -100,6 +100,8 @@ class Reporter:
             memory_bytes=node.machine.memory.used_bytes,
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,
+            fsync=config.fsync,
+            databases=config.databases,
             certificate_ends=self._certificate_ends,
             rotating=config.rotating,
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),

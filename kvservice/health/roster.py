@@ -77,6 +77,11 @@ class Roster:
             found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, reports.get(name)))
         return found
 
+    def settings(self) -> list[tuple[str, int]]:
+        """Return the ``fsync`` and ``databases`` of each member that has reported them."""
+        reports = [known.report for known in self._known.values()]
+        return [(report.fsync, report.databases) for report in reports if report is not None and report.databases]
+
     def last_report(self, name: str) -> Report | None:
         """Return a member's last report, however old."""
         return self._known[name].report

@@ -81,6 +81,8 @@ class ThisNode:
         """Returns the totals of client tracking: tracked keys, pairs of key and client, and prefixes."""
         self.count_blocking_keys: Callable[[], tuple[int, int]] = lambda: (0, 0)
         """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
+        self.members_settings: Callable[[], list[tuple[str, int]]] = list
+        """Returns the ``fsync`` and ``databases`` that the other members have last reported."""
         self.save: Callable[[], Pending] = Pending
         """Starts a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
         self.reload: Callable[[], Pending] = Pending
@@ -119,6 +121,11 @@ class ThisNode:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
         is_watch_broken = self.machine.context.tables.of(WatchTable).is_broken(session.watch, self.machine.databases)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
+
+    def weakest_settings(self) -> tuple[str, int]:
+        """Return an ``fsync`` other than always if a member has one, and the fewest databases that a member has."""
+        fsyncs, counts = zip((self.config.fsync, len(self.machine.databases)), *self.members_settings(), strict=True)
+        return next((fsync for fsync in fsyncs if fsync != "always"), "always"), min(counts)
 
     def _shard_report(self) -> Report:
         table, plan, consensus = self._shard_table, self._shard_table.plan, self.consensus

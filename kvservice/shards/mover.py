@@ -210,7 +210,8 @@ class Mover:
         # Under an older plan it would give the slots back.
         if target.goal_version < plan.goal_version:
             return f"shard {number} does not have the plan yet"
-        if self._replica.config.fsync != "always" or target.fsync != b"always":
+        fsync, _databases = self._replica.this_node.weakest_settings()
+        if fsync != "always" or target.fsync != b"always":
             return f"shards {self._table.number} and {number} both need fsync = always"
         if target.level != machine.tables.level:
             return f"shard {number} has feature level {target.level}, not {machine.tables.level}; finish the upgrade"

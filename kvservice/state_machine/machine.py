@@ -338,6 +338,9 @@ class Machine:
         """Turn an exception from a command's function into its reply, or raise it again if ``mode`` demands that."""
         if mode in (Mode.DELEGATED, WALK) or (mode is NESTED and isinstance(error, TimestampNeeded)):
             raise error
+        if isinstance(error, TooFewDatabases) and spec.is_write:
+            # Members with more databases apply the write, so this node must not continue without it.
+            raise error
         if isinstance(error, RedanError):
             cause = error
         elif isinstance(error, MemoryError) and mode is not Mode.NODE:

@@ -22,8 +22,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from kvservice.errors import PlanRefused
-from kvservice.keyspace.database import Database
+from kvservice.keyspace.database import Database, TooFewDatabases
 from kvservice.keyspace.pausing import PIECE, each, paced, pause, pieces
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.value_types import type_of
@@ -129,11 +128,11 @@ def _pieces_of(value: Value) -> Iterator[Any]:
 
 
 def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> None:
-    """Load a parcel. Raise PlanRefused, before anything has changed, if this node has too few databases for it."""
+    """Load a parcel. Raise TooFewDatabases before anything has changed; the node must then stop."""
     tables, frames = context.tables, paced(_decoded(chunks))
     _head, databases, last_version, is_first = next(frames)
     if databases > len(context.databases):
-        raise PlanRefused(f"the slots have keys in database {databases - 1}; start with --databases {databases}")
+        raise TooFewDatabases(databases - 1, len(context.databases))
     tables.of(VersionTable).continue_after(last_version)
     # Another shard's first parcel may have come before this one, and clients may have changed things since.
     is_new = is_first and not has_slots

@@ -1,7 +1,7 @@
 """REDAN.SHARD.NODE: what a shard that is about to give slots away must know of a node of their target (shards/mover).
 
-The reply is the node's ``fsync``, its number of databases, and the bytes that it can still take. These differ between
-nodes, so no entry of the log can answer them.
+The reply is the weakest ``fsync`` and the fewest databases among the members of its shard, and the bytes that the node
+can still take. These differ between nodes, so no entry of the log can answer them.
 """
 
 from __future__ import annotations
@@ -25,4 +25,5 @@ def _describe(call: ServerCall, _args: Args) -> Reply:
     # A cache is always full, and makes room by evicting.
     is_bounded = config.maxmemory and not config.maxmemory_policy.startswith("allkeys")
     room_bytes = config.maxmemory - call.node.machine.memory.used_bytes if is_bounded else INT64_MAX
-    return [config.fsync.encode(), len(call.node.machine.databases), room_bytes]
+    fsync, databases = call.node.weakest_settings()
+    return [fsync.encode(), databases, room_bytes]
