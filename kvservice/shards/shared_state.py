@@ -3,18 +3,19 @@
 Shard 0 applies such a change and raises the version of the plan, and the others copy it with the plan.
 
 Guarantees: a change is reported as done only when every shard that may own slots has it. Otherwise the outcome is
-UNKNOWN, and the shards that lack it get it when they can.
+UNKNOWN, and the shards that lack it get it when they can. A node that lacks an earlier change sends none: it may have
+admitted the command for a user who no longer exists.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.internal.shard_plans import VERSION
 from kvservice.dispatch.internal_client import OnReplies
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import OutcomeUnknownError
+from kvservice.errors import OutcomeUnknownError, ShardUnreachable
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.shards.calls import Calls
@@ -35,10 +36,29 @@ class SharedState:
 
     def change(self, command: Args, answered: OnReplies) -> None:
         """Send a command to shard 0, and pass on its reply once all shards have its effect."""
-        if self._map.plan is None and self._replica.config.shard == HOME:
+        if self._replica.config.shard != HOME:
+            until_s = self._replica.timers.now() + WAIT_SECONDS
+            self._calls.ask(HOME, 0, [[VERSION]], partial(self._write_when_current, command, answered, until_s))
+        elif self._map.plan is None:
             self._replica.client.ask(0, [command], answered)
         else:
-            self._calls.ask(HOME, 0, [command, [VERSION]], partial(self._written, answered))
+            self._write(command, answered)
+
+    def _write_when_current(self, command: Args, answered: OnReplies, until_s: float, replies: list[Reply]) -> None:
+        """Send a command once this node has the version of the plan that shard 0 has answered."""
+        [version], plan, timers = replies, self._map.plan, self._replica.timers
+        if isinstance(version, ErrorReply):
+            is_unknown = isinstance(version.cause, OutcomeUnknownError)
+            answered([ErrorReply(ShardUnreachable(f"shard {HOME} has not answered")) if is_unknown else version])
+        elif plan is not None and plan.version >= cast("int", version):
+            self._write(command, answered)
+        elif timers.now() >= until_s:
+            answered([ErrorReply(ShardUnreachable(f"this node does not have the users of shard {HOME} yet"))])
+        else:
+            timers.after(POLL_SECONDS, partial(self._write_when_current, command, answered, until_s, replies))
+
+    def _write(self, command: Args, answered: OnReplies) -> None:
+        self._calls.ask(HOME, 0, [command, [VERSION]], partial(self._written, answered))
 
     def _written(self, answered: OnReplies, replies: list[Reply]) -> None:
         reply, version = replies

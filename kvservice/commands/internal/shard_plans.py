@@ -6,6 +6,7 @@ In the log of shard 0, where GOAL answers the version of the goal, and the other
     REDAN.SHARD.UNPREPARE                                         turns them off, while there is only that shard
     REDAN.SHARD.REGISTER <number> <cluster id> <peer address> …   adds a shard without slots, or updates its addresses
     REDAN.SHARD.GOAL <goal version> <goal> <active number> …      replaces that version of the goal
+                                                                  -<number> among them retires a registered shard
     REDAN.SHARD.DONE <goal version>                               records that it is reached, and retires leaving shards
 
 In the log of any other shard:
@@ -13,6 +14,8 @@ In the log of any other shard:
     REDAN.SHARD.PLAN <own number> <plan> [<shared state>]         copies a later plan, with its users and settings
 
 REDAN.SHARD.VERSION reads the version of the plan, or 0.
+
+REDAN.SHARD.SETTLED reads whether a shard owns exactly its part of the goal, and has an empty outbox.
 
 REDAN.SHARD.READ is a read that answers a shard's plan, or null.
 
@@ -46,6 +49,7 @@ GOAL: Final = b"REDAN.SHARD.GOAL"
 DONE: Final = b"REDAN.SHARD.DONE"
 COPY: Final = b"REDAN.SHARD.PLAN"
 VERSION: Final = b"REDAN.SHARD.VERSION"
+SETTLED: Final = b"REDAN.SHARD.SETTLED"
 READ: Final = b"REDAN.SHARD.READ"
 
 NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl shard prepare` first"
@@ -103,7 +107,8 @@ def _register(context: Context, args: Args) -> Reply:
 def _goal(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     plan = _plan_at_home(table)
-    goal, active = bytes(args[2]), {int(number) for number in args[3:]}
+    goal, active = bytes(args[2]), {int(word) for word in args[3:] if not word.startswith(b"-")}
+    removed = {-int(word) for word in args[3:] if word.startswith(b"-")}
     if int(args[1]) != plan.goal_version:
         raise PlanRefused("the plan has changed meanwhile; see `redan ctl shard list`")
     if unknown := sorted(active - {shard.number for shard in plan.shards}):
@@ -112,11 +117,11 @@ def _goal(context: Context, args: Args) -> Reply:
         raise PlanRefused("the goal must give every slot to an active shard")
     if goal[HOME_SLOT] != HOME:
         raise PlanRefused(f"slot {HOME_SLOT} holds the keys of leases, and stays on shard {HOME}")
-    if goal == plan.goal and active == set(plan.active):
+    shards = tuple(replace(shard, state=_state_for(shard, active, removed)) for shard in plan.shards)
+    if (goal, shards) == (plan.goal, plan.shards):
         return plan.goal_version
     if any(until_ms > context.clock.stamp_ms for _holder, until_ms in plan.holds):
         raise PlanRefused("an import or export is running; wait until it ends, or for a minute if it was killed")
-    shards = tuple(replace(shard, state=_state_for(shard, active)) for shard in plan.shards)
     return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
 
 
@@ -136,6 +141,11 @@ def _version(context: Context, _args: Args) -> Reply:
     return 0 if plan is None else plan.version
 
 
+@command.internal(SETTLED, 1, "readonly", level=3)
+def _settled(context: Context, _args: Args) -> Reply:
+    return int(context.tables.of(ShardTable).is_at_goal)
+
+
 def copy_of(tables: StateTables) -> tuple[bytes, bytes]:
     """Return the plan and the shared state of shard 0, as COPY takes them."""
     plan = tables.of(ShardTable).plan
@@ -149,8 +159,8 @@ def _copy(context: Context, args: Args) -> Reply:
     table, number, plan = context.tables.of(ShardTable), int(args[1]), Plan.decode(args[2])
     if number == HOME or (table.plan is not None and number != table.number):
         raise PlanRefused(f"this data belongs to shard {table.number}, and cannot take a plan as shard {number}")
-    if table.plan is None and any(database.key_count for database in context.databases):
-        raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
+    if table.plan is None:
+        _begin_empty(context, number)
     if table.plan is not None and plan.version <= table.plan.version:
         return plan.version
     if len(args) > 3:
@@ -167,6 +177,15 @@ def _copy(context: Context, args: Args) -> Reply:
 def _read(context: Context, _args: Args) -> Reply:
     plan = context.tables.of(ShardTable).plan
     return None if plan is None else plan.encode()
+
+
+def _begin_empty(context: Context, number: int) -> None:
+    """Raise PlanRefused if there is a live key. Nodes differ in which expired keys they have, so drop those."""
+    filled = [database for database in context.databases if database.key_count]
+    if any(next(database.items(), None) for database in filled):
+        raise PlanRefused(f"a new shard must be empty, but shard {number} has keys")
+    for database in filled:
+        database.clear()
 
 
 def _check_leases(context: Context) -> None:
@@ -193,10 +212,13 @@ def _write(table: ShardTable, plan: Plan, **changes: Any) -> int:
     return table.plan.version
 
 
-def _state_for(shard: Shard, active: set[int]) -> ShardState:
+def _state_for(shard: Shard, active: set[int], removed: set[int]) -> ShardState:
     if shard.number in active:
         return ShardState.ACTIVE
-    return ShardState.LEAVING if shard.may_own else shard.state
+    if shard.may_own:
+        return ShardState.LEAVING
+    # A shard that was never added has nothing to hand over, and need not even run.
+    return ShardState.RETIRED if shard.number in removed else shard.state
 
 
 def _addresses(words: Iterable[bytes]) -> tuple[str, ...]:

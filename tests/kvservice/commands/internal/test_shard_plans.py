@@ -101,6 +101,26 @@ def test_another_shard_starts_empty_and_takes_only_later_plans(home):
     assert "only shard 0" in node.aim_at(bytes(SLOTS), 0)
 
 
+def test_a_registered_shard_is_retired_at_once_if_it_is_named_and_one_in_use_is_not(home):
+    home.run("REDAN.SHARD.REGISTER 2 c2 c:1")
+    home.run("REDAN.SHARD.REGISTER 3 c3 d:1")
+    home.aim_at(SLOT_0_AWAY, 0, 1)
+    home.aim_at(bytes(SLOTS), 0, -1, -2)
+    assert home.states == ["active", "leaving", "retired", "registered"]
+    home.aim_at(bytes(SLOTS), 0, -3)
+    assert home.states == ["active", "leaving", "retired", "retired"]
+
+
+@pytest.mark.parametrize("has_removed_it", [False, True])
+def test_an_expired_key_does_not_keep_a_new_shard_from_its_plan(home, has_removed_it):
+    node = Node()
+    node.run("SET k v PX 5")
+    node.run("GET other")
+    assert node.machine.databases[0].remove_due(node.machine.clock.stamp_ms, has_removed_it) == has_removed_it
+    assert node.run("REDAN.SHARD.PLAN 1", home.run("REDAN.SHARD.READ")) == home.table.plan.version
+    assert node.machine.databases[0].key_count == 0
+
+
 def test_the_sizes_of_the_slots_add_up_to_the_memory_of_all_databases():
     node = Node()
     for db in (0, 1):

@@ -1,0 +1,172 @@
+"""A move repeats no write and leaves no node with another state, also with unusual commands and settings."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.internal.feature_level import raising
+from kvservice.commands.internal.shard_plans import COPY
+from kvservice.keyspace.database import TooFewDatabases
+from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.value_types import type_of
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import OK
+from kvservice.state_machine import parcels
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables import request_ids
+from kvservice.state_machine.tables.shards import Parcel
+from tests.kvservice.fake_node import START_MS, texts
+from tests.kvservice.shards.fake_shards import Network
+from tests.kvservice.shards.test_mover import SLOT, Shards
+from tests.kvservice.state_machine.log_entries import Entries
+from tests.kvservice.state_machine.shard_entries import encoded, part
+from tests.kvservice.state_machine.test_draft import check_accounting
+
+
+def apply(machine, *commands, stamp_ms=START_MS):
+    payload = encode_commands([*commands])
+    machine.begin_entry(machine.index + 1, 1, stamp_ms, payload)
+    machine.replay(payload)
+    machine.end_entry()
+
+
+def shards_that_both_have_slots():
+    """A shard's first parcel brings all answers without a slot, which would hide one that lacks its slot."""
+    shards = Shards()
+    shards.plan({0: 1})
+    shards.finish()
+    return shards
+
+
+@pytest.mark.parametrize("line", ["REDAN.DELETERANGE {a} {a~ 0", "SPUBLISH a message"])
+def test_an_answer_moves_with_the_slot_by_which_its_command_is_routed(line):
+    shards = shards_that_both_have_slots()
+    source, target = shards
+    source.say("SET {a}old 1")
+    request = ("REDAN.ONCE", "id", *line.split())
+    first = source.do(*request)
+    shards.plan({0: 1, SLOT: 1})
+    shards.finish()
+    assert (len(source.machine.once), len(target.machine.once)) == (0, 1)
+    target.say("SET {a}n 2")
+    assert texts([target.do(*request)]) == texts([first])
+    assert target.say("GET {a}n") == [b"2"]
+
+
+def test_old_answers_of_a_parcel_do_not_push_out_recent_ones(monkeypatch):
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 5)
+    shards = shards_that_both_have_slots()
+    source, target = shards
+    shards.plan({0: 1, slot_of(b"b"): 1})
+    shards.finish()
+    for number in range(5):
+        source.node.now_ms = target.node.now_ms = source.node.now_ms + 1000
+        assert source.do("REDAN.ONCE", number, "INCR", "a") == number + 1
+    assert target.do("REDAN.ONCE", "recent", "INCR", "b") == 1
+    shards.plan({0: 1, slot_of(b"b"): 1, SLOT: 1})
+    shards.finish()
+    assert [target.do("REDAN.ONCE", "recent", "INCR", "b"), target.do("REDAN.ONCE", 4, "INCR", "a")] == [1, 5]
+
+
+@pytest.mark.parametrize(
+    ("shard", "settings", "reason"),
+    [(0, ("os", 16), "need fsync = always"), (1, ("os", 16), "need fsync = always"), (1, ("always", 4), "4 databases")],
+)
+def test_a_move_waits_for_the_settings_of_the_other_members(shard, settings, reason):
+    shards = Shards()
+    shards[shard].replica.this_node.members_settings = lambda: [("always", 16), settings]
+    shards.plan({SLOT: 1})
+    shards.start_movers()
+    for _ in range(5):
+        shards.round()
+    assert reason in shards.movers[0].waiting_for
+
+
+def test_a_member_with_too_few_databases_stops_at_a_parcel_or_a_transaction():
+    shards = Shards()
+    source = shards[0]
+    source.say("SELECT 5", "SET a 1")
+    shards.plan({SLOT: 1})
+    shards.give()
+    parcel = [encoded(COPY, 1, source.table.plan.encode()), part(source.table.outbox, 0)]
+    transaction = [encoded("REDAN.ONCE", "id", "REDAN.EXEC", "", 2, "SELECT", 5, 3, "SET", "a", 1)]
+    for commands in (parcel, transaction):
+        member = Machine(TABLE, 4, Random)
+        apply(member, raising(3))
+        with pytest.raises(TooFewDatabases, match="--databases 6"):
+            apply(member, *commands)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_whatever_random_commands_have_built_arrives_unchanged(seed):
+    source, target = (Machine(TABLE, 3, Random) for _ in range(2))
+
+    def content(machine):
+        return {
+            (db.index, key): (type_of(value).frozen(value), type_of(value).encoding(value), db.expiry_of(key))
+            for db in machine.databases
+            if db.key_count
+            for key, value in db.items()
+        }
+
+    apply(source, raising(3))
+    apply(target, raising(3))
+    entries, stamp_ms = Entries(source, seed), START_MS
+    for _ in range(10):
+        for _ in range(60):
+            stamp_ms += entries.pick([0, 1, 20, 200])
+            apply(source, *entries.entry(), stamp_ms=stamp_ms)
+        apply(target, stamp_ms=stamp_ms)
+        before = content(source)
+        for giver, taker in ((source, target), (target, source)):
+            parcels.put_in(taker.context, parcels.take_out(giver.context, range(SLOTS), is_first=False), has_slots=True)
+            assert (content(giver), content(taker)) == ({}, before)
+            check_accounting(taker)
+
+
+def test_a_node_with_outdated_users_changes_neither_users_nor_settings():
+    network = Network()
+    network.prepare()
+    stale = network.add(1, "one", "b:1")
+    network.run(1)
+    assert network.home.say("ACL SETUSER admin on >secret +@all ~* &*", 0.3) == [OK]
+    client = stale.peer()
+    stale.send(client, "AUTH admin secret", "ACL SETUSER app on")
+    network.run(1)
+    assert client.taken() == [OK, OK]
+    stale.node.is_leader = False
+    assert network.home.say("ACL DELUSER admin", 0.3) == [1]
+    version = network.home.table.plan.version
+    stale.send(client, "ACL SETUSER other on nopass +@all ~*", "CONFIG SET maxmemory 1gb")
+    network.run(15)
+    assert network.home.table.plan.version == version
+    assert texts(client.taken()) == ["CLUSTERDOWN this node does not have the users of shard 0 yet"] * 2
+
+
+def test_a_shard_is_not_retired_on_a_report_from_before_its_last_parcel():
+    network = Network()
+    network.prepare()
+    slow, leaving = network.add(1, "one", "b:1"), network.add(2, "two", "c:1")
+    network.run(1)
+    network.set_goal(bytes(SLOTS), 0, 1, 2)
+    network.run(2)
+    slow.node.is_leader = False
+    network.set_goal(bytes(SLOTS), 0, 1)
+    network.run(2)
+    assert network.home.map.report_of(2).is_at_goal
+
+    # A parcel of the goal before comes late, and is passed on. The report of that and its target's answer are lost.
+    network.silent |= {"c:1"}
+    leaving.node.is_leader = False
+    leaving.table.give(Parcel(0, 1, (SLOT,), 0, b"", [b""]))
+    slow.node.is_leader = True
+    network.run(5)
+    assert not network.home.table.plan.is_done
+    network.silent.clear()
+    leaving.node.is_leader = True
+    leaving.table.changed()
+    network.run(10)
+    assert (network.home.table.plan.shard(2).state, leaving.table.outbox) == ("retired", None)
