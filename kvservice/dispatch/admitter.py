@@ -94,7 +94,7 @@ class Admitter:
                 error = refusal_on_plain_port(replica.table, session, spec, args)
             if error is None and session.routing is Routing.REDIRECTED:
                 error = self.refusal_of_redirected(spec, args)
-            elif session.routing is Routing.RELAYED and replica.connections.is_sharded:
+            elif session.routing is Routing.RELAYED and replica.connections.has_other_shards:
                 # The owner of the slot admits the command again, and makes the other checks by its own state.
                 return error
         if error is None and spec.needs_leader:

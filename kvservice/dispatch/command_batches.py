@@ -12,6 +12,7 @@ from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.commands.internal.transactions import EXEC, Whole
+from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import CommandBatch
 from kvservice.dispatch.command_meter import CommandMeter
 from kvservice.dispatch.slicing.long_entries import LongEntries
@@ -41,6 +42,7 @@ class CommandBatchRunner:
         meter: CommandMeter,
         long_replies: LongReplies,
         long_entries: LongEntries,
+        deliver: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], None],
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
         """Takes reads, in RESP, that the fast path has left, for example because they need a newer log timestamp."""
@@ -50,6 +52,7 @@ class CommandBatchRunner:
         self._meter = meter
         self._long_replies = long_replies
         self._long_entries = long_entries
+        self._deliver = deliver
         by_name = machine.table.by_name
         self.specs = [by_name[name] for name in NAMES if name in by_name]
         """The commands that the front end may batch or answer; those of ``NAMES`` come first."""
@@ -97,11 +100,13 @@ class CommandBatchRunner:
             whole = Whole(EXEC.writing, b"", commands[:count])
             replies = [Encoded(batch.begun_reply), *cast("list[Reply]", run(machine.table.spec_for(whole), whole)[0])]
             del commands[: count + 1]
-        for spec, args in zip(*unfolded(machine.table, commands), strict=True):
+        specs, commands = unfolded(machine.table, commands)
+        begun = len(replies)
+        for spec, args in zip(specs, commands, strict=True):
             replies += run(spec, args)
         if self._long_entries.is_long:
             encode_ahead(session, replies)
-        session.deliver(replies)
+        self._deliver(session, [ANSWERED] * begun + specs, [*map(answered, replies[:begun]), *commands], replies)
 
     def read(self, batch: CommandBatch) -> list[Session]:
         """Run a batch of reads after its ReadIndex round; return the held clients that can be released. Hot path."""

@@ -47,6 +47,9 @@ class SessionRouting(Protocol):
     def refusal(self, spec: CommandSpec, args: Args) -> RedanError | None:
         """Return Moved if a redirected session's command is for another shard."""
 
+    def keeps(self, session: Session) -> bool:
+        """Return whether a session must stay held, because its replies have been intercepted."""
+
     def disconnected(self, session: Session) -> None:
         """End what a session that has ended was waiting for."""
 
@@ -63,8 +66,11 @@ class Connections:
         self.next_session_id = replica.ids.next_session_id
         self.on_submit: Callable[[], None] | None = None
         """Called before commands are taken. process/housekeeping sets it while it sleeps, to be woken by traffic."""
-        self.is_sharded = False
-        """Whether slots may be on other shards, so that the commands of clients go to the routing first."""
+        self.has_other_shards = False
+        """Whether the plan lets other shards own slots, so that the commands of clients go to the routing first.
+
+        The rules of shards apply earlier, as soon as there is a plan (``ShardTable.owned``).
+        """
         self._routing: SessionRouting | None = None
 
         machine, status, timers = replica.machine, replica.status, replica.timers
@@ -98,7 +104,7 @@ class Connections:
         """A request of at most this size cannot contain a key or a command that is too long."""
 
     def route_by(self, routing: SessionRouting) -> None:
-        """Set what takes the commands of clients while ``is_sharded``."""
+        """Set what takes the commands of clients while ``has_other_shards``."""
         self._routing = routing
         self._admitter.refusal_of_redirected = routing.refusal
 
@@ -124,7 +130,7 @@ class Connections:
         """
         if self.on_submit is not None:
             self.on_submit()
-        if (session.held or self.is_sharded) and self._is_diverted(session, commands):
+        if (session.held or self.has_other_shards) and self._is_diverted(session, commands):
             return
         arrived_ns = perf_counter_ns()
         args = commands[0]
@@ -408,9 +414,11 @@ class Connections:
 
     def release(self, session: Session) -> None:
         """Submit the backlog of a held session, until a command holds the session again."""
-        session.held = False
         self._pauses.forget(session)
         self._admitted_writes.forget(session)
+        if self._runner.intercept is not None and self._routing is not None and self._routing.keeps(session):
+            return
+        session.held = False
         self.tracking.answered(session)
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:

@@ -54,7 +54,7 @@ from replication.node import Node
 class ConnectionsPort(Protocol):
     """What the replica needs of dispatch/connections."""
 
-    is_sharded: bool
+    has_other_shards: bool
 
     on_submit: Callable[[], None] | None
 
@@ -196,7 +196,7 @@ class Replica:
         """Deliver the replies that reads have got. Reads without one run again after an entry has advanced time."""
         answered = len(replies)
         if answered:
-            call.session.deliver(replies)
+            self.runner.deliver(call.session, call.specs, call.commands, replies)
         if answered < len(call.commands):
             rest = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self.router.enqueue(rest, b"")

@@ -79,7 +79,7 @@ class Runner:
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
         self.groups = CommandBatchRunner(
-            machine, stats, self._read_time_ms, self.meter, self._long_replies, self.long_entries
+            machine, stats, self._read_time_ms, self.meter, self._long_replies, self.long_entries, self.deliver
         )
         """Runs the command batches of the compiled front end."""
         self.long_reads = LongReads(machine, self.answer_long, self._note_use, self.scheduler)
@@ -105,6 +105,8 @@ class Runner:
         self.on_write_answered: Callable[[Call | None], None] = lambda _call: None
         """Called when this node answers a write that another node proposed, perhaps from its own state. The argument
         is the forwarded call, or None for a blocked client that was served (cluster/containment)."""
+        self.intercept: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], bool] | None = None
+        """With shards, is offered the arguments of ``deliver``, and returns True if it takes them (shards/unrouted)."""
         self.on_skipped: Callable[[], None] = lambda: None
         self.follow: Callable[[Entry], None] | None = None
         """Called before each entry is applied, while a second keyspace is being kept up to date (snapshots/reload)."""
@@ -178,7 +180,7 @@ class Runner:
                 continue
             # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
             if answered:
-                session.deliver(replies)
+                self.deliver(session, call.specs, call.commands, replies)
                 call = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self._router.wait_for_time(call)
         self._leader_ms = 0
@@ -244,7 +246,8 @@ class Runner:
             # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
-            session.deliver(replies)
+            if self.intercept is None or not self.intercept(session, call.specs, call.commands, replies):
+                session.deliver(replies)
             # A held client is released only after the entry, or its next commands would run inside the entry.
             if session.held and not session.pending:
                 released.append(session)
@@ -294,11 +297,17 @@ class Runner:
 
     # -- answering ----------------------------------------------------------------------------------------------------
 
+    def deliver(self, session: Session, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]) -> None:
+        """Deliver the replies to the first of some commands. The hot paths have this inlined."""
+        if self.intercept is None or not self.intercept(session, specs, commands, replies):
+            session.deliver(replies)
+
     def answer(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that is counted as pending."""
         session = call.session
         session.pending -= 1
-        session.deliver(replies)
+        if self.intercept is None or not self.intercept(session, call.specs, call.commands, replies):
+            session.deliver(replies)
         self.settle(session)
 
     def answer_long(self, call: Call, reply: Reply, spent_ns: int) -> None:

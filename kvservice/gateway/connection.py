@@ -282,7 +282,7 @@ class Connection(Session, asyncio.Protocol):
             self.pending
             or self.held
             # A command that the front has batched could not be sent again if its slot moved.
-            or (self._connections.is_sharded and self.routing is Routing.RELAYED)
+            or (self._connections.has_other_shards and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_rights
             or self.no_touch
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.

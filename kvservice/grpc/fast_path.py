@@ -286,7 +286,8 @@ class FastPath:
         config = self.backend.config
         connections = self.backend.connections
         # A batch is answered as a whole, so a shard that cannot be reached would hold up the calls for all others.
-        if connections.checks_each_command or (connections.is_sharded and connections.this_node.shard_map.problems):
+        lacks_a_link = connections.has_other_shards and connections.this_node.shard_map.problems
+        if connections.checks_each_command or lacks_a_link:
             return calls
         rules = (config.requirepass, config.protected_mode, self.backend.replica.this_node.rights.version)
         if rules != self._rules:

@@ -65,6 +65,8 @@ class Session:
     """
     due_s = inf
     """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""
+    waited_s = 0.0
+    """How long the session's blocking command has waited on other shards. That counts toward its timeout."""
     is_stale: bool | None = None
     """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
     skips_slow_log = False

@@ -5,8 +5,10 @@
     FLUSHDB, FLUSHALL, SCRIPT and FUNCTION      run on every shard in turn, and stop at the first error
     SCAN                                        goes to the owner of the cursor's slot
 
-Guarantees: nothing here is atomic. A write that has run on some shards only is reported as UNKNOWN, and can be
-repeated. A scan returns every key that exists throughout, also while slots move.
+This node's copy of the plan may be old, so the shards are taken from shard 0's, which is read before and after.
+
+Guarantees: no shard is left out, but nothing here is atomic. A write that has run on some shards only is reported as
+UNKNOWN, and can be repeated. A scan returns every key that exists throughout, also while slots move.
 Leaves to the caller: admission, and waiting for the session's earlier commands (shards/routing).
 """
 
@@ -19,23 +21,28 @@ from typing import Any, Final
 
 from kvservice.commands.generic.scan import SCAN_OWNED
 from kvservice.commands.internal.request_ids import COMMAND_AT, ONCE
+from kvservice.commands.internal.shard_plans import READ
 from kvservice.errors import OutcomeUnknownError, RequestError
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.shards.relay import Relay
-from kvservice.state_machine.shard_plan import HOME
+from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.slot_check import refusal_during_moves
 
 COMBINED: Final[dict[str, Callable[[list[Any]], Reply]]] = {
     "dbsize": sum,
     "keys": lambda replies: [*chain.from_iterable(replies)],
     "script|exists": lambda replies: [*map(min, zip(*replies, strict=True))],
 }
-FIRST_FOUND: Final = frozenset({"randomkey", "script|show", "script|kill", "function|kill"})
+KILLS: Final = frozenset({"script|kill", "function|kill"})
+"""They go by this node's copy of the plan, because shard 0 may be busy with the very script."""
+FIRST_FOUND: Final = frozenset({"randomkey", "script|show", *KILLS})
 WRITES: Final = frozenset({
     "flushdb", "flushall", "script|load", "script|flush", "function|load", "function|restore", "function|delete",
     "function|flush",
 })  # fmt: skip
+NOT_DURING_MOVES: Final = WRITES - {"script|load", "script|flush"} | {"keys"}
 OF_LIBRARIES: Final = frozenset({"function|list", "function|dump", "fcall", "fcall_ro"})
 """A shard gets the libraries with its first slots, so one without slots asks shard 0."""
 ALL_SHARDS: Final = frozenset({*COMBINED, *FIRST_FOUND, *WRITES})
@@ -50,15 +57,22 @@ class KeylessCommands:
         self._draws = 0
 
     def start_of(self, session: Session, spec: CommandSpec, args: Args) -> Callable[[], Pending] | None:
-        """Return what starts an admitted command; None if it is about this shard only."""
+        """Return what starts an admitted command without keys; None if it is about this shard only."""
+        if self._name_of(spec, args) in OF_LIBRARIES and not self._relay.replica.machine.shards.has_slots:
+            return partial(self._ask_home, session, args)
+        return self.start_of_all(session, spec, args)
+
+    def _name_of(self, spec: CommandSpec, args: Args) -> str:
         # With a request id, each shard remembers its own reply, so a retry completes what is missing.
-        name = self._table.spec_for(args[COMMAND_AT:]).name if _has_request_id(spec, args) else spec.name
+        return self._table.spec_for(args[COMMAND_AT:]).name if _has_request_id(spec, args) else spec.name
+
+    def start_of_all(self, session: Session, spec: CommandSpec, args: Args) -> Callable[[], Pending] | None:
+        """Return what starts an admitted command that needs all shards; None for any other."""
+        name = self._name_of(spec, args)
         if name == "scan":
             return partial(self._scan, session, args)
         if name in ALL_SHARDS:
             return partial(self._ask_all, session, name, args)
-        if name in OF_LIBRARIES and 1 not in (self._relay.replica.machine.shards.owned or b""):
-            return lambda: _InTurn(self._relay, session, name, args, [HOME]).pending
         return None
 
     def _scan(self, session: Session, args: Args) -> Pending:
@@ -66,33 +80,96 @@ class KeylessCommands:
         self._relay.route(session, [[SCAN_OWNED, *args[1:]]], lambda replies: pending.resolve(replies[0]))
         return pending
 
+    def _ask_home(self, session: Session, args: Args) -> Pending:
+        pending = Pending()
+        self._relay.round_on(HOME, session, args, lambda replies: pending.resolve(replies[0])).send()
+        return pending
+
     def _ask_all(self, session: Session, name: str, args: Args) -> Pending:
-        plan = self._relay.map.plan
-        shards = [HOME] if plan is None else [shard.number for shard in plan.shards if shard.may_own]
-        if name == "randomkey":
-            self._draws += 1
-            first = self._draws % len(shards)
-            shards = shards[first:] + shards[:first]
-        return _InTurn(self._relay, session, name, args, shards).pending
+        self._draws += name == "randomkey"
+        return _InTurn(self._relay, session, name, args, self._draws if name == "randomkey" else 0).pending
 
 
 class _InTurn:
-    """One command on its way through some shards."""
+    """One command on its way through all shards."""
 
-    def __init__(self, relay: Relay, session: Session, name: str, args: Args, shards: list[int]) -> None:
-        self._ask: Callable[[int], None] = lambda shard: relay.ask(shard, session, [args], self._answered)
-        self._name = name
-        self._shards = shards
+    def __init__(self, relay: Relay, session: Session, name: str, args: Args, first: int) -> None:
+        self._relay, self._session, self._name, self._args, self._first = relay, session, name, args, first
+        self._plan: Plan | None = None
+        self._shards: list[int] = []
         self._replies: list[Reply] = []
         self.pending = Pending()
-        self._ask(shards[0])
+        if name in KILLS:
+            self._begin(relay.map.plan)
+        else:
+            self._read_plan(self._begin, self.pending.resolve)
+
+    def _read_plan(self, then: Callable[[Plan | None], None], failed: Callable[[Reply], None]) -> None:
+        def answered(replies: list[Reply]) -> None:
+            [reply] = replies
+            if isinstance(reply, ErrorReply):
+                failed(reply)
+            else:
+                then(Plan.decode(reply) if isinstance(reply, bytes) else None)
+
+        # The client's user may have no right to this.
+        caller = self._relay.replica.client.new_session(0)
+        caller.due_s, caller.is_stale = self._session.due_s, False if self._name in WRITES else self._session.is_stale
+        self._relay.round_on(HOME, caller, [READ], answered).send()
+
+    def _begin(self, plan: Plan | None) -> None:
+        if plan is not None and not plan.is_done and self._name in NOT_DURING_MOVES:
+            self.pending.resolve(ErrorReply(refusal_during_moves(self._name.replace("|", " ").upper())))
+            return
+        shards = [HOME] if plan is None else [shard.number for shard in plan.shards if shard.may_own]
+        first = self._first % len(shards)
+        self._plan, self._shards, self._replies = plan, shards[first:] + shards[:first], []
+        self._ask_next()
+
+    def _ask_next(self) -> None:
+        number = self._shards[len(self._replies)]
+        asking = self._relay.round_on(number, self._session, self._args, self._answered)
+        asking.is_obsolete = partial(self._has_retired, number)
+        asking.send()
+
+    def _has_retired(self, number: int) -> bool:
+        own = self._relay.map.plan
+        if own is None or self._plan is None or own.version <= self._plan.version:
+            return False
+        return (shard := own.shard(number)) is None or not shard.may_own
 
     def _answered(self, replies: list[Reply]) -> None:
         self._replies += replies
         if len(self._replies) < len(self._shards) and self._goes_on(replies[0]):
-            self._ask(self._shards[len(self._replies)])
-        else:
+            self._ask_next()
+        elif self._name in KILLS or (self._name in WRITES and set(map(type, self._replies)) == {ErrorReply}):
             self.pending.resolve(self._result())
+        else:
+            self._read_plan(self._confirm, self._not_confirmed)
+
+    def _confirm(self, plan: Plan | None) -> None:
+        """Answer, unless the plan has changed since the start: keys may have gone to a shard that was not asked."""
+        if _stage_of(plan) == _stage_of(self._plan):
+            self.pending.resolve(self._result())
+        elif self._name in WRITES and self._name in NOT_DURING_MOVES:
+            self._resolve_unknown("slots began to move while the command ran")
+        else:
+            self._begin(plan)
+
+    def _not_confirmed(self, error: Reply) -> None:
+        if isinstance(result := self._result(), ErrorReply):
+            self.pending.resolve(result)
+        elif self._name in WRITES:
+            self._resolve_unknown(f"shard {HOME} has not confirmed that the command has reached all shards")
+        else:
+            self.pending.resolve(error)
+
+    def _resolve_unknown(self, why: str) -> None:
+        self.pending.resolve(ErrorReply(OutcomeUnknownError(f"{why}; send it again{self._advice}")))
+
+    @property
+    def _advice(self) -> str:
+        return " with REPLACE" if self._name in ("function|load", "function|restore") else ""
 
     def _goes_on(self, reply: Reply) -> bool:
         if self._name in FIRST_FOUND:
@@ -118,12 +195,15 @@ class _InTurn:
             return last
         if self._was_deleted_before(last):
             return OK
-        advice = " with REPLACE" if self._name in ("function|load", "function|restore") else ""
         text = (
             f"the command has run on shard {', '.join(done)}, but shard {self._shards[len(replies) - 1]} answered "
-            f"'{last.cause.line}'; send it again{advice}"
+            f"'{last.cause.line}'; send it again{self._advice}"
         )
         return ErrorReply(OutcomeUnknownError(text))
+
+
+def _stage_of(plan: Plan | None) -> tuple[int, bool] | None:
+    return None if plan is None else (plan.goal_version, plan.is_done)
 
 
 def _has_request_id(spec: CommandSpec, args: Args) -> bool:

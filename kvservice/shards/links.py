@@ -70,7 +70,11 @@ class Links:
         self._accepted: list[Link] = []
         self._registering: list[Link] = []
         self._ticks = 0
+        self._is_draining = False
+        """Whether a link to a retired shard is still open."""
         self.is_running = False
+        self.is_in_use: Callable[[Link], bool] = lambda _link: False
+        """Returns whether replies are outstanding on a link. Closing it would make refused writes UNKNOWN."""
         self.on_opened: list[Callable[[Link], None]] = []
 
     def to(self, number: int) -> Link | None:
@@ -121,6 +125,10 @@ class Links:
         """Close the links that the plan no longer allows, and open those that it needs."""
         plan = self._map.plan
         wanted = [HOME] if plan is None else [each.number for each in plan.shards if each.state != ShardState.RETIRED]
+        used = filter(self.is_in_use, filter(None, map(self.to, self._dialings)))
+        draining = [link.shard for link in used if link.shard not in wanted and self._is_planned(link)]
+        self._is_draining = bool(draining)
+        wanted += draining
         wanted = wanted if self.is_in_own_plan else []
         for link in self._all():
             is_first = plan is None and not link.is_inbound and self._number != HOME
@@ -142,6 +150,8 @@ class Links:
     def tick(self) -> None:
         """Send pings, close silent links, and dial again."""
         self._ticks += 1
+        if self._is_draining:
+            self.follow_plan()
         for link in self._all():
             link.silent_ticks += 1
             if link.useless_ticks is not None:

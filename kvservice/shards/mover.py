@@ -41,8 +41,6 @@ SKEW_MS_MAX: Final = 1_000
 """A move advances the clock of the shard that is behind, so its keys may expire this much too early."""
 FRESH_SECONDS: Final = 0.5
 """How long the target's answer serves for further parcels."""
-SETTLE_SECONDS: Final = 1.0
-"""A node relays commands only once it has applied a plan with a second shard. This gives followers time for that."""
 RETRY_SECONDS: Final = 0.1
 ASK_SECONDS_MAX: Final = 1.0
 """A target that is not ready is asked less and less often, because each question is an entry in its log."""
@@ -86,7 +84,6 @@ class Mover:
         self._first_target = 0
         """The search for a target begins here, so that one which is not ready does not hold up the others."""
         self._retry_s = RETRY_SECONDS
-        self._settled_s: float | None = None
         self._known: Target | None = None
         self._known_until_s = 0.0
         self._table = table = replica.machine.tables.of(ShardTable)
@@ -221,24 +218,12 @@ class Mover:
             return f"shard {number} has no room below its maxmemory"
         return ""
 
-    def _is_too_soon(self) -> bool:
-        """Return whether the shard's very first parcel must still wait for ``SETTLE_SECONDS``."""
-        if self._table.owned is None or 0 in self._table.owned:
-            self._settled_s = None
-            return False
-        if self._settled_s is None:
-            self._settled_s = self._timers.now() + SETTLE_SECONDS
-        return self._timers.now() < self._settled_s
-
     def _give(self, plan: Plan, leaving: bytes, target: Target) -> None:
         # A first parcel also carries functions, scripts and old request ids, so it makes only one slot wait.
         slots, size_bytes = next_parcel(self._replica.machine.databases, leaving, SLOTS_MAX if target.has_slots else 1)
         if reason := self._refusal(plan, target, size_bytes):
             self._known = None
             self._wait(target.number, reason)
-            return
-        if self._is_too_soon():
-            self._later(RETRY_SECONDS, self._step)
             return
         self._known = target._replace(room_bytes=target.room_bytes - size_bytes) if target.has_slots else None
         self._crash_point("move-asked")

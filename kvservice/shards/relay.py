@@ -84,7 +84,11 @@ class Round:
         self._patience_s = relay.replica.config.leader_wait_ms / 1000
         self.blocks = False
         """Whether the round is one command that may block."""
+        self.since_s = 0.0
+        """When such a command began to wait."""
         self.is_last_attempt = False
+        self.is_obsolete: Callable[[], bool] = lambda: False
+        """Returns whether further attempts are pointless."""
         self.control: Callable[[Action], None] = lambda _action: None
         """Acts on the request of a round that blocks."""
 
@@ -116,7 +120,7 @@ class Round:
             return
         # This may be called while an entry is applied, so nothing else happens before the next turn.
         timers = self._relay.replica.timers
-        if not self._unsent or self._patience_s <= 0 or self.is_last_attempt:
+        if not self._unsent or self._patience_s <= 0 or self.is_last_attempt or self.is_obsolete():
             timers.soon(self._finish)
             return
         self._unsent.sort()
@@ -171,6 +175,7 @@ class Relay:
         self.paused: dict[Round, object] = {}
         """The rounds that wait for their next attempt, each with the token of that pause."""
         received.on(messages.REPLY, self._reply_received)
+        links.is_in_use = lambda link: bool(self._sent.get(link))
         self.map.on_change.append(self._map_changed)
         self._watches.forget_elsewhere = self._forget_elsewhere
 
@@ -188,10 +193,9 @@ class Relay:
         routed = [self.routed(self.replica.table.spec_for(args), args) for args in commands]
         Round(self, session, routed, answered).send()
 
-    def ask(self, shard: int, session: Session, commands: list[Args], answered: OnReplies) -> None:
-        """Run admitted commands for a session on one shard, where a command without keys means only that shard."""
-        routed = [Routed(self.replica.table.spec_for(args), args, NO_SLOT) for args in commands]
-        Round(self, session, routed, answered, shard).send()
+    def round_on(self, shard: int, session: Session, args: Args, answered: OnReplies) -> Round:
+        """Return the unsent round of an admitted command for one shard, where it means only that shard."""
+        return Round(self, session, [Routed(self.replica.table.spec_for(args), args, NO_SLOT)], answered, shard)
 
     def _map_changed(self) -> None:
         for paused, token in self.paused.items():
@@ -244,6 +248,7 @@ class Relay:
             session.skips_slow_log,
             session.due_s - self.replica.timers.now(),
             self.replica.this_node.rights.revision,
+            self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
         )
 
     def _reply_received(self, link: Link, payload: bytes) -> None:
@@ -255,8 +260,6 @@ class Relay:
             sent.pop(number).answered(replies)
 
     def _control(self, link: Link, number: int, action: Action) -> None:
-        if action is Action.LEAVE:
-            self._sent.get(link, {}).pop(number, None)
         link.send(messages.CONTROL, messages.encode(Control(action, number)))
 
     def _link_closed(self, link: Link) -> None:

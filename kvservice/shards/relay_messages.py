@@ -45,6 +45,8 @@ class Request(msgspec.Struct, array_like=True):
     """The time that is left until the client's deadline."""
     acl_revision: int
     """The revision of the users by which the client was authenticated, and found to be unrestricted or not."""
+    waited_s: float
+    """How long a blocking command has waited already."""
 
 
 class Action(IntEnum):
@@ -53,7 +55,7 @@ class Action(IntEnum):
     UNBLOCK = 0
     """End a request's wait, and answer it."""
     LEAVE = 1
-    """End a request whose client has gone."""
+    """End a request whose client has gone. It is still answered, in case that has happened already."""
     UNWATCH = 2
 
 

@@ -5,7 +5,7 @@ a WATCH outlives its request. The replicated state needs a name of this node for
 are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one that no
 watch has, and EXEC then returns null.
 
-Guarantees: a request is answered once, unless its client has left. A command is refused with Moved, together with all
+Guarantees: a request is answered once. A command is refused with Moved, together with all
 others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here.
 Leaves to the caller: admitting the commands, and sending them again (shards/relay).
 """
@@ -56,6 +56,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         self.db, self.protocol, self.is_stale = request.db, request.protocol, request.is_stale
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
         self.due_s = replica.timers.now() + request.seconds
+        self.waited_s = request.waited_s
         replica.this_node.rights.represent(self, request.user)
         self.update_flags()
 
@@ -75,9 +76,8 @@ class RelayedSession(CollectingSession[OnReplies]):
             self._end(ErrorReply(Unblocked()))
 
     def leave(self) -> None:
-        """End the session without an answer. Commands that have not begun are dropped."""
-        self.waiting.clear()
-        self._end(None)
+        """End the session of a client that has gone. What it pops from now on is put back."""
+        self._end(ErrorReply(Unblocked()))
 
     def close(self, after_replies: bool = True) -> None:
         """End the session from outside, as for the client memory limit."""
@@ -220,6 +220,7 @@ class Relayed:
     def _link_closed(self, link: Link) -> None:
         caller = self._callers.pop(link)
         for session in caller.sessions.values():
+            # Nothing is sent on a closed link.
             session.leave()
         for name in caller.watches.values():
             self._connections.watches.forget(name)

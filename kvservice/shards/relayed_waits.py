@@ -1,7 +1,8 @@
 """A blocking command, or a wait for a lock, that is relayed. If its slot moves, it waits anew at the next owner.
 
 Guarantees: only the owner decides whether the command was served. CLIENT UNBLOCK, a timeout or a shutdown here ask it
-to end the wait, and their reply counts only if it has. XREAD keeps the id that its ``$`` first stood for.
+to end the wait, and their reply counts only if it has. XREAD keeps the id that its ``$`` first stood for, and the
+timeout keeps running. An element that arrives after its client has gone is put back.
 Leaves to the caller: holding the client's later commands.
 """
 
@@ -26,11 +27,12 @@ UNBLOCK_SECONDS: Final = 0.1
 class RelayedWait(Pending):
     """The reply to a relayed command that may block. It is never timed, so a half-closed connection ends it."""
 
-    __slots__ = ("_command", "_instead", "_relay", "_round", "_session")
+    __slots__ = ("_command", "_instead", "_relay", "_round", "_session", "_since_s")
 
-    def __init__(self, relay: Relay, session: Session, command: Routed) -> None:
+    def __init__(self, relay: Relay, session: Session, command: Routed, since_s: float | None = None) -> None:
         super().__init__()
         self._relay, self._session, self._command = relay, session, command
+        self._since_s = relay.replica.timers.now() if since_s is None else since_s
         self._instead: Reply = None
         """The reply if the wait is ended early; None until somebody asks for that."""
         self.give_up = partial(self._end_early, NULL_ARRAY if command.spec.is_data else 0)
@@ -43,7 +45,7 @@ class RelayedWait(Pending):
 
     def _send(self, command: Routed, answered: OnReplies) -> None:
         self._round = Round(self._relay, self._session, [command], answered)
-        self._round.blocks = True
+        self._round.blocks, self._round.since_s = True, self._since_s
         self._round.send()
 
     def _looked(self, replies: list[Reply]) -> None:
@@ -58,7 +60,9 @@ class RelayedWait(Pending):
                 self._answered(replies)
 
     def _answered(self, replies: list[Reply]) -> None:
-        [reply] = replies
+        [reply], replica = replies, self._relay.replica
+        if self.is_resolved or self._session.is_closed:
+            replica.blocked.give_back(replica.ids.new_name(), self._session.db, self._command.args, reply)
         is_unserved = isinstance(reply, ErrorReply) and isinstance(reply.cause, NotAppliedError)
         super().resolve(self._instead if is_unserved and self._instead is not None else reply)
 

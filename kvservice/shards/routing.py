@@ -7,7 +7,8 @@ without keys run alone, after everything before them has been answered.
 A *redirected* session's commands take the ordinary path if this shard owns their slots. Others are refused with Moved,
 but first held for a while if their slot is on its way here, so that the client is not sent back and forth.
 
-Guarantees: replies leave in the order of the commands. With one shard, no command comes here.
+Guarantees: replies leave in the order of the commands. With one shard, no command comes here; shards/unrouted
+completes those that are under way when that changes.
 Leaves to the caller: adding the owner's address to Moved (gateway).
 """
 
@@ -19,14 +20,17 @@ from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.clients.blocked import BlockedClient
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import NO_LANE, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.relay import Relay, Round, Routed
 from kvservice.shards.relayed_waits import RelayedWait
+from kvservice.shards.unrouted import UnroutedCommands
 from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.shards import ShardTable
@@ -34,8 +38,6 @@ from kvservice.state_machine.tables.shards import ShardTable
 PLANNED_SECONDS: Final = 0.25
 """How long a command is held for a slot that the plan gives to this shard, while the map still has another owner."""
 HELD_CHECK_SECONDS: Final = 0.05
-
-Keyless = Callable[[Session, CommandSpec, Args], Callable[[], Pending] | None]
 
 
 class ShardRouting:
@@ -47,8 +49,8 @@ class ShardRouting:
         self._relay = relay
         self._map = connections.this_node.shard_map
         self._table = connections.replica.machine.tables.of(ShardTable)
-        self.keyless: Keyless = lambda _session, _spec, _args: None
-        """For a command without keys that means all shards, returns what starts it. It has no effect itself."""
+        self._keyless = KeylessCommands(relay)
+        self._unrouted = UnroutedCommands(connections, relay, self._keyless)
         self._held: dict[Session, float] = {}
         """The redirected sessions that wait for a slot, each with the time at which it began to."""
         self._is_check_due = False
@@ -59,9 +61,10 @@ class ShardRouting:
 
     def _map_changed(self) -> None:
         connections, plan = self._connections, self._map.plan
-        is_sharded = plan is not None and (self._map.number != HOME or sum(each.may_own for each in plan.shards) > 1)
-        if is_sharded != connections.is_sharded:
-            connections.is_sharded = is_sharded
+        has_others = plan is not None and (self._map.number != HOME or sum(each.may_own for each in plan.shards) > 1)
+        if has_others != connections.has_other_shards:
+            connections.has_other_shards = has_others
+            self._unrouted.follow()
             # The compiled front asks again whether it may serve each connection itself.
             for session in connections.this_node.sessions.values():
                 session.rights_changed()
@@ -81,9 +84,14 @@ class ShardRouting:
             self._relay_commands(session, commands)
         return True
 
+    def keeps(self, session: Session) -> bool:
+        """Return whether a session must stay held, because its replies have been intercepted."""
+        return self._unrouted.keeps(session)
+
     def disconnected(self, session: Session) -> None:
         """End what a session that has ended was waiting for."""
         self._held.pop(session, None)
+        self._unrouted.forget(session)
         if isinstance(session.awaited, RelayedWait):
             session.awaited.resolve(None)
 
@@ -125,7 +133,7 @@ class ShardRouting:
         """Return what starts a command whose reply is awaited, or None for any other."""
         spec, args, slot = command
         if slot == NO_SLOT:
-            return self.keyless(session, spec, args)
+            return self._keyless.start_of(session, spec, args)
         may_block = spec.blocking.may_wait(args) if spec.blocking is not None else "blocking" in spec.flags
         return partial(RelayedWait, self._relay, session, command) if may_block else None
 
@@ -160,9 +168,10 @@ class ShardRouting:
         if was_held:
             self._connections.release(session)
 
-    def _wait_anew(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
+    def _wait_anew(self, client: BlockedClient) -> Pending:
         """Relay a command that began to block while there was one shard, and whose slot has now moved."""
-        session.awaited = wait = RelayedWait(self._relay, session, self._relay.routed(spec, args))
+        command = self._relay.routed(client.spec, client.args)
+        client.session.awaited = wait = RelayedWait(self._relay, client.session, command, client.since_s)
         return wait
 
     # -- redirected sessions ------------------------------------------------------------------------------------------
@@ -220,7 +229,7 @@ class ShardRouting:
     def _release_held(self) -> None:
         """Submit the commands of the held sessions again. ``_redirect`` holds those that still have to wait."""
         for session in [*self._held]:
-            if not self._connections.is_sharded:
+            if not self._connections.has_other_shards:
                 # Something else may have released the session since, and it may be held for another reason by now.
                 del self._held[session]
                 if session.awaited is not None or session.pending:

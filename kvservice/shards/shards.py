@@ -14,7 +14,6 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
-from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.links import Links
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
@@ -49,7 +48,6 @@ class Shards:
         connections = cast("Connections", replica.connections)
         self.relay = Relay(connections, links)
         self.routing = ShardRouting(connections, self.relay)
-        self.routing.keyless = KeylessCommands(self.relay).start_of
         Publishing(replica, links)
         replica.this_node.ask_shard = self.calls.ask
         replica.this_node.change_shared = SharedState(replica, self.calls).change

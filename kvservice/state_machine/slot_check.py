@@ -58,9 +58,18 @@ def refusal_of_slots(spec: CommandSpec, args: Args) -> RedanError | None:
 
 
 def check_no_moves(shards: ShardTable, name: str) -> None:
-    """Raise NotWithShards while slots are moving, for a command that would miss the keys or functions on their way."""
-    if shards.plan is not None and not shards.plan.is_done:
-        raise NotWithShards(f"{name} cannot run while slots are moving; wait until `redan ctl shard list` says done")
+    """Raise NotWithShards while this shard gives or takes slots, for a command that would miss what is on its way.
+
+    Every shard owns exactly its goal before the plan is done, whereas its copy of the plan says so only later.
+    """
+    plan = shards.plan
+    if plan is not None and not plan.is_done and bytes(shards.owned or b"") != plan.slots_of(shards.number):
+        raise refusal_during_moves(name)
+
+
+def refusal_during_moves(name: str) -> NotWithShards:
+    """Return the error of such a command."""
+    return NotWithShards(f"{name} cannot run while slots are moving; wait until `redan ctl shard list` says done")
 
 
 def slot_of_range(first: bytes, end: bytes) -> int | None:

@@ -21,7 +21,7 @@ from kvservice.state_machine.tables.blocked_clients import LEFT, BlockedClientTa
 @contextmanager
 def keeps_what_came_too_late_for_a_client() -> Iterator[None]:
     """What a client was given that had left is nobody's."""
-    with patch.object(BlockedClients, "_give_back", lambda *_given: None):
+    with patch.object(BlockedClients, "give_back", lambda *_given: None):
         yield
 
 

@@ -8,7 +8,9 @@ from urllib.request import urlopen
 import grpc
 import redis
 
+from kvservice.protocol.encoding import encode_commands
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from tests.harness.cluster_processes import ClusterNode
 from tests.harness.shard_processes import ShardProcesses
 from tests.kvservice.http.api.calling import url_of
 
@@ -75,3 +77,108 @@ def test_clients_from_before_the_shards_see_no_error_and_lose_no_write(tmp_path)
             waiting = stub.Lock.future(request, timeout=90)
             stub.Unlock(kv_pb2.UnlockRequest(name=b"lock", lease_id=holder), timeout=60)
             assert waiting.result().acquired
+
+
+def test_shards_of_three_nodes_relay_through_followers_and_failures(tmp_path):
+    """One test, because starting six nodes is most of its time."""
+    options = ("--leader-wait-ms", "60000", "--outcome-timeout-ms", "60000")
+    with ShardProcesses(tmp_path, shards=1, nodes=3, options=options) as cluster:
+        check_a_follower_that_has_missed_an_add(cluster)
+        check_resp3_through_every_node(cluster)
+        check_failovers_behind_a_link(cluster)
+        check_the_death_of_a_relaying_node(cluster)
+
+
+def check_a_follower_that_has_missed_an_add(cluster: ShardProcesses) -> None:
+    cluster.prepare()
+    cluster.start(1)
+    follower = cluster[0].followers()[0]
+    other = next(node for node in cluster[0].running() if node is not follower)
+    for key in KEYS:
+        other.client().set(key, 1)
+    with follower.connect() as counting, follower.connect() as sizing:
+        follower.pause()
+        cluster.shard_ctl("add", "1", at=other)
+        counting.sendall(encode_commands([*([b"INCR", key.encode()] for key in KEYS), [b"QUIT"]]))
+        sizing.sendall(b"DBSIZE\r\nQUIT\r\n")
+        follower.resume()
+        replies = [connection.makefile("rb").read() for connection in (counting, sizing)]
+    assert replies == [b":2\r\n" * len(KEYS) + b"+OK\r\n", b":%d\r\n+OK\r\n" % len(KEYS)]
+    assert all(node.client().flushall() for node in cluster.nodes())
+    cluster.until_maps_agree()
+
+
+def check_resp3_through_every_node(cluster: ShardProcesses) -> None:
+    text = """
+        HELLO 3; DEL {}h {}z {}s {}x; ECHO first; HSET {}h f v; HGETALL {}h; ZADD {}z 1.5 m inf n; ZSCORE {}z n;
+        SADD {}s m; SMEMBERS {}s; GET {}none; BLPOP {}none 0.001; ZRANGE {}z 0 -1 WITHSCORES; BZPOPMIN {}z 0;
+        HRANDFIELD {}h 1 WITHVALUES; XADD {}x 1 f v; XREAD BLOCK 1 STREAMS {}x 0; MULTI; HGETALL {}h; ZSCORE {}z none;
+        EXEC; INCR {}h; EVAL return{true,{double=2.5},{map={a=1}},{set={b=true}}} 1 {}h; QUIT
+    """.replace("{}", f"{{{cluster.key_on(1)}}}")
+
+    def replies_of(node: ClusterNode, plane: str) -> bytes:
+        with node.connect(plane) as connection:
+            connection.sendall(encode_commands([line.encode().split() for line in text.split(";")]))
+            return connection.makefile("rb").read().partition(b"first\r\n")[2]
+
+    unrelayed = replies_of(cluster[1].leader(), "cluster")
+    assert unrelayed.startswith(b":1\r\n%1\r\n$1\r\nf\r\n$1\r\nv\r\n:2\r\n,inf\r\n:1\r\n~1\r\n$1\r\nm\r\n_\r\n_\r\n")
+    assert [replies_of(node, "resp") for node in cluster.nodes()] == [unrelayed] * 6
+
+
+def check_failovers_behind_a_link(cluster: ShardProcesses) -> None:
+    counter, queue = cluster.key_on(1, "counter"), cluster.key_on(1, "queue")
+    client, replies, is_over = cluster[0].followers()[0].client(), [], threading.Event()
+
+    def count() -> None:
+        while not is_over.is_set():
+            try:
+                replies.append(client.incr(counter))
+            except redis.RedisError as error:
+                replies.append(str(error).split()[0])
+
+    def goes_on() -> None:
+        before = len(replies)
+        cluster[0].until(lambda: sum(type(each) is int for each in replies[before:]) > 20, "increments")
+
+    counting = threading.Thread(target=count, daemon=True)
+    counting.start()
+    try:
+        goes_on()
+        # The links stay on the old leader, which then runs their commands as a follower.
+        old = cluster[1].leader()
+        cluster[1].ctl("transfer", next(node.name for node in cluster[1].running() if node is not old))
+        goes_on()
+        assert (client.rpush(queue, "job"), client.blpop([queue], 0)[1]) == (1, b"job")
+        old.kill()
+        goes_on()
+        old.start()
+        cluster[1].leader().kill()
+        goes_on()
+    finally:
+        is_over.set()
+        counting.join()
+    last = doubts = 0
+    for reply in [*replies, client.incr(counter)]:
+        if type(reply) is int:
+            assert last < reply <= last + 1 + doubts
+            last, doubts = reply, 0
+        else:
+            assert reply == "UNKNOWN"
+            doubts += 1
+
+
+def check_the_death_of_a_relaying_node(cluster: ShardProcesses) -> None:
+    def is_awaited() -> bool:
+        return any(node.client().info("clients")["total_blocking_keys"] for node in cluster[1].running())
+
+    queue, victim = cluster.key_on(1, "jobs"), cluster[0].followers()[0]
+    with victim.connect() as connection:
+        connection.sendall(f"BLPOP {queue} 0\r\n".encode())
+        cluster[1].until(is_awaited, "the wait")
+        victim.kill()
+    cluster[1].until(lambda: not is_awaited(), "the end of the wait")
+    client = cluster[0].leader().client()
+    assert client.rpush(queue, "job") == 1
+    # A push that overtakes the end of the wait in the log is popped, and put back.
+    assert client.blpop([queue], 0)[1] == b"job"

@@ -23,8 +23,9 @@ Leaves to the caller: a unique name for each wait (dispatch/clients/blocked).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import wrapping
@@ -158,11 +159,17 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
 
 
 def _is_here(table: CommandTable, context: Context, command: Args) -> bool:
-    """Return whether this shard still owns the keys of a command. Elements cannot follow a key that has moved."""
+    """Return whether this shard still owns the keys of a command. An entry cannot reach another shard."""
     return all(map(context.tables.of(ShardTable).owns, map(slot_of, table.spec_for(command).keys_of(command))))
 
 
-@command.internal(GIVE_BACK, -3, "write", level=2, with_table=True)
+def _popped_key(args: Args) -> Sequence[bytes]:
+    """Return the key to which REDAN.GIVE.BACK pushes. A pop's reply begins with it, and a move's arguments do."""
+    [reply] = decode_replies(args[1])
+    return cast("list[bytes]", reply)[:1] if isinstance(reply, list) else args[3:4]
+
+
+@command.internal(GIVE_BACK, -3, "write", level=2, with_table=True, slot_keys=_popped_key)
 def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     """Put back the elements that a blocking command took for a client that had disconnected."""
     [reply] = decode_replies(args[1])

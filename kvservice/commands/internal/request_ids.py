@@ -6,7 +6,7 @@ the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the comman
 gRPC and HTTP APIs build these commands from calls with a request id.
 
 Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
-even an error. Otherwise the first reply is returned and nothing changes.
+even an error, except the refusal during a move of slots. Otherwise the first reply is returned and nothing changes.
 Leaves to the caller: checking that the command is a data write with a valid arity (grpc/request_ids).
 """
 
@@ -17,7 +17,7 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants
-from kvservice.errors import NotAppliedError, RequestError, ScriptStopped
+from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
@@ -58,6 +58,16 @@ def _slot_of(context: Context, spec: CommandSpec, command: Args) -> int:
         return NO_SLOT
 
 
+def _remember_unless_refused(context: Context, spec: CommandSpec, args: Args, arguments: bytes, reply: Reply) -> None:
+    if not (type(reply) is ErrorReply and isinstance(reply.cause, NotWithShards)):
+        context.once.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
+
+
+def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
+    """Return the errors after which Lua has changed nothing. A script may have written before NotWithShards."""
+    return (NotAppliedError, ScriptStopped, *([NotWithShards] if spec.name.startswith("function|") else []))
+
+
 @command.derived
 def _specs(table: CommandTable) -> list[CommandSpec]:
     def inner(args: Args) -> tuple[CommandSpec, Args]:
@@ -78,7 +88,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
             reply = context.call(command)
-        context.once.remember(request_id, arguments, reply, _slot_of(context, spec, command))
+        _remember_unless_refused(context, spec, args, arguments, reply)
         return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
 
     def run_scripted(context: Context, args: Args) -> Several:
@@ -91,7 +101,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
 
         def settle() -> tuple[Reply, list[Args]]:
             [reply] = replies
-            if isinstance(reply, ErrorReply) and isinstance(reply.cause, (NotAppliedError, ScriptStopped)):
+            if isinstance(reply, ErrorReply) and isinstance(reply.cause, _without_effect(spec)):
                 # The script had no effect, so a retry may run it.
                 return reply, []
             answer = [ANSWER, request_id, arguments, encode_kept_reply(reply)]

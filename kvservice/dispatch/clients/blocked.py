@@ -120,7 +120,7 @@ class BlockedClients:
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
         self._due_keys = DueKeys(machine, internal)
-        self.on_moved: Callable[[Session, CommandSpec, Args], Pending] | None = None
+        self.on_moved: Callable[[BlockedClient], Pending] | None = None
         """Makes a relayed client whose slot has moved wait at the next owner (shards/routing)."""
         self._armed_ms = NEVER_MS
         """When the timer for the earliest timeout fires."""
@@ -134,7 +134,7 @@ class BlockedClients:
 
     def wait(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
         """Start a blocking command. The reply comes when there is data for it, or when it times out."""
-        client = BlockedClient(session, spec, args, self._timers.now())
+        client = BlockedClient(session, spec, args, self._timers.now() - session.waited_s)
         self._by_session[session] = client
         if spec.blocking is not None and spec.blocking.needs_key:
             self._needed.add(session, spec.blocking.keys(args))
@@ -338,11 +338,7 @@ class BlockedClients:
         if client is None:
             return
         if client.has_left or client.session.is_closed:
-            # Nobody will read the reply, so an element that was popped for it would be lost.
-            blocking = client.spec.blocking
-            pops = blocking is not None and blocking.give_back is not None
-            if pops and not is_null(reply) and not isinstance(reply, (ErrorReply, Status)):
-                self._give_back(client, reply)
+            self.give_back(client.name, client.session.db, client.args, reply)
         elif reply == LEFT:
             # The wait ended, or never began, without a result for the client, which is still there.
             self._send(client)
@@ -368,19 +364,25 @@ class BlockedClients:
         if self.on_moved is None or client.session.is_closed or client.pending.is_resolved:
             client.pending.resolve(refusal)
         else:
-            self.on_moved(client.session, client.spec, client.args).then(client.pending.resolve)
+            self.on_moved(client).then(client.pending.resolve)
 
-    def _give_back(self, client: BlockedClient, reply: Reply) -> None:
-        """Push back what was popped for a client that has gone. A request id makes it safe to retry."""
-        command = [GIVE_BACK, encode_replies([reply]), *client.args]
+    def give_back(self, name: bytes, db: int, args: Args, reply: Reply) -> None:
+        """Push back what a command has popped for a client that has gone. A unique name makes it safe to retry."""
+        blocking = self._machine.table.spec_for(args).blocking
+        if blocking is None or blocking.give_back is None or is_null(reply) or isinstance(reply, (ErrorReply, Status)):
+            return
+        command = [GIVE_BACK, encode_replies([reply]), *args]
         spec = self._machine.table.find_any(GIVE_BACK)
         assert spec is not None
 
         def answered(replies: list[Reply]) -> None:
             if isinstance(replies[0], ErrorReply):
-                self._timers.after(RETRY_SECONDS, partial(self._give_back, client, reply))
+                self._timers.after(RETRY_SECONDS, partial(self.give_back, name, db, args, reply))
 
-        self._internal.ask(client.session.db, [request_ids.wrapped(client.name, spec, command)], answered)
+        # The key may be on another shard.
+        caller = self._internal.new_session(db)
+        caller.routing = Routing.RELAYED
+        self._internal.ask(db, [request_ids.wrapped(name, spec, command)], answered, caller)
 
     def _refused(self, name: bytes) -> None:
         """Handle a wait that ``_resolve_doubt`` did not find: the command was lost, or a snapshot hides its end."""

@@ -296,6 +296,8 @@ class ForwardedStream:
             answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
         term = self.replica.status.node.term
         whole = raft_pb2.ForwardResponse(replies=answers, term=term, refused=self.is_refusing)
+        if self.replica.machine.shards.lacks_slots:
+            whole.lacks_slots = True
         if self.reports_reads:
             whole.reports_reads = True
             whole.reads.extend(self._reports)

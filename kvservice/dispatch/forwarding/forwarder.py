@@ -78,6 +78,8 @@ class Forwarder:
         """None if there are no other nodes."""
         self.take_over_locally = take_over_locally
         """Runs a call, which still counts as pending, on this node once it is the leader."""
+        self.on_partial_answer: Callable[[Session, list[Reply]], None] = lambda _session, _replies: None
+        """Called with replies from a leader whose shard lacks slots, before they are delivered (shards/unrouted)."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0
         self.batches = SentBatches(machine, status, now, call_later, self._next_id)
@@ -292,6 +294,8 @@ class Forwarder:
             waiting.lacks_report = waiting.is_tracked and not response.reports_reads
             if waiting.call.spec is None:
                 replies = waiting.call.with_refusals(replies)
+            if response.lacks_slots:
+                self.on_partial_answer(waiting.call.session, replies)
             self._redial_s = REDIAL_SECONDS_MIN
             if self._is_settled:
                 self._answer(answer.call_id, waiting, replies)

@@ -60,7 +60,7 @@ class CallInParts(Session):
             replica.runner.answer(call, replies)
             self._pass_on_later()
             return
-        caller.deliver(replies)
+        replica.runner.deliver(caller, call.specs, call.commands, replies)
         self._unanswered = replace(call, specs=call.specs[count:], commands=call.commands[count:])
         if caller.is_closed or self._has_lost_leadership:
             self._hand_over()

@@ -97,6 +97,11 @@ class ShardTable:
         """Whether this shard has a plan and owns any slot."""
         return self.owned is not None and 1 in self.owned
 
+    @property
+    def lacks_slots(self) -> bool:
+        """Whether any slot is on another shard, or on its way there."""
+        return self.owned is not None and 0 in self.owned
+
     def owns(self, slot: int) -> bool:
         """Return whether this shard serves a slot."""
         return self.owned is None or bool(self.owned[slot])

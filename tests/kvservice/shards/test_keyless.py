@@ -6,11 +6,12 @@ import pytest
 
 from kvservice.commands.internal import txn
 from kvservice.commands.internal.request_ids import wrapped
-from kvservice.errors import NotWithShards
+from kvservice.errors import NotWithShards, ShuttingDown
 from kvservice.keyspace.slots import SLOTS, key_in_slot, slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, QUEUED
 from kvservice.protocol.session import Routing
+from kvservice.shards.relay_messages import REQUEST
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import script_digest
 from tests.kvservice.shards.test_relay import Cluster
@@ -136,3 +137,59 @@ def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
         assert b"send it by itself" in ask(client, *command).text
     direct = cluster.client(0, Routing.REDIRECTED)
     assert direct("CLIENT TRACKING ON", "MULTI", "DBSIZE", "EXEC") == [OK, OK, QUEUED, [0]]
+
+
+def test_nothing_is_refused_once_the_plan_is_done_although_a_copy_of_it_is_not(cluster):
+    client, flush = cluster.client(), wrapped(b"id", TABLE.by_name[b"FLUSHDB"], [b"FLUSHDB"])
+    client.session.is_trusted = True
+    cluster.by_number[1].replica.status.refusal = ShuttingDown()
+    cluster.plan(b=2)
+    assert isinstance(ask(client, *flush).cause, NotWithShards)
+    cluster.by_number[1].replica.status.refusal = None
+    cluster.run(0.1)
+    for node in cluster.by_number[1:]:
+        node.shards._planning.check = lambda: None
+    cluster.move()
+    assert not any(node.table.plan.is_done for node in cluster.by_number[1:])
+    assert cluster.client(2, Routing.REDIRECTED)("KEYS b") == [[b"b"]]
+    assert (client("KEYS b"), ask(client, *flush), client("DBSIZE")) == ([[b"b"]], OK, [0])
+
+
+def test_a_request_id_does_not_remember_that_slots_were_moving(cluster):
+    client = cluster.client(0, Routing.REDIRECTED)
+    client.session.is_trusted = True
+    commands = [[b"FLUSHDB"], [b"FUNCTION", b"LOAD", LIBRARY]]
+    commands = [wrapped(args[0], TABLE.spec_for(args), args) for args in commands]
+    cluster.by_number[2].replica.status.refusal = ShuttingDown()
+    cluster.plan(a=2)
+    assert [type(ask(client, *args).cause) for args in commands] == [NotWithShards] * 2
+    cluster.by_number[2].replica.status.refusal = None
+    cluster.move()
+    assert [ask(client, *args) for args in commands] == [OK, b"l"]
+
+
+@pytest.mark.parametrize(("line", "reply"), [("DBSIZE", 4), ("FLUSHALL", "UNKNOWN")])
+def test_keys_that_move_to_a_shard_which_has_been_asked_are_not_missed_silently(cluster, line, reply):
+    client, link, late = cluster.client(), cluster.home.shards.links.to(2), []
+    send = link.send
+    link.send = lambda *message: late.append(message) if message[0] == REQUEST else send(*message)
+    assert client(line) == []
+    link.send = send
+    cluster.move(c=0)
+    send(*late.pop())
+    assert client() == [reply]
+
+
+def test_a_shard_that_retires_during_a_command_is_not_waited_for(cluster):
+    client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
+    cluster.goal[slot_of(b"c")] = 0
+    cluster.by_number[2].replica.status.refusal = ShuttingDown()
+    cluster.set_goal(bytes(cluster.goal), 0, 1)
+    send = link.send
+    link.send = lambda *message: late.append(message) if message[0] == REQUEST else send(*message)
+    assert client("DBSIZE") == []
+    link.send, cluster.by_number[2].replica.status.refusal = send, None
+    cluster.run(2)
+    assert cluster.home.shards.links.to(2) is None
+    send(*late.pop())
+    assert client() == [4]

@@ -17,6 +17,7 @@ from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
 from kvservice.shards import relay_messages
 from kvservice.shards.relay import Round
+from kvservice.shards.relay_messages import REPLY, REQUEST
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from tests.kvservice.shards.fake_shards import Network, Node
@@ -91,6 +92,11 @@ class Client:
         self.node.network.run(seconds)
         return [each.cause.resp_prefix if isinstance(each, ErrorReply) else each for each in self.session.taken()]
 
+    def leave(self) -> None:
+        self.session.is_closed = True
+        self.node.connections.disconnected(self.session)
+        self.node.network.settle()
+
 
 @pytest.fixture
 def cluster() -> Cluster:
@@ -116,13 +122,13 @@ def test_later_commands_wait_for_the_round(cluster: Cluster) -> None:
 
 def test_with_one_shard_nothing_is_relayed() -> None:
     cluster = Cluster(is_sharded=False)
-    assert not cluster.home.replica.connections.is_sharded
+    assert not cluster.home.replica.connections.has_other_shards
     cluster.move(b=1)
-    assert cluster.home.replica.connections.is_sharded
+    assert cluster.home.replica.connections.has_other_shards
     cluster.goal = bytearray(SLOTS)
     cluster.set_goal(bytes(SLOTS), 0)
     cluster.run(2)
-    assert not cluster.home.replica.connections.is_sharded
+    assert not cluster.home.replica.connections.has_other_shards
 
 
 @pytest.mark.parametrize("number", range(3))
@@ -268,10 +274,75 @@ def test_no_element_goes_to_a_client_that_has_gone(cluster: Cluster, event: str)
         cluster.cut(1)
         assert client() == ["UNKNOWN"]
     else:
-        client.session.is_closed = True
-        cluster.home.replica.connections.disconnected(client.session)
-        cluster.settle()
+        client.leave()
     assert cluster.client(2)("RPUSH b x", "LLEN b") == [1, 1]
+
+
+@pytest.mark.parametrize("key", "ab")
+@pytest.mark.parametrize(
+    ("add", "pop", "count"),
+    [
+        ("RPUSH {0} x y", "BLPOP {0} 0", "LLEN {0}"),
+        ("RPUSH {0} x y", "BLMPOP 0 1 {0} RIGHT COUNT 2", "LLEN {0}"),
+        ("RPUSH {0} x y", "BLMOVE {0} {{{0}}}2 LEFT LEFT 0", "LLEN {0}"),
+        ("ZADD {0} 1 x 2 y", "BZPOPMIN {0} 0", "ZCARD {0}"),
+        ("ZADD {0} 1 x 2 y", "BZMPOP 0 1 {0} MAX", "ZCARD {0}"),
+    ],
+)
+def test_an_element_whose_client_leaves_before_it_arrives_is_put_back(
+    cluster: Cluster, key: str, add: str, pop: str, count: str
+) -> None:
+    client, owner = cluster.client(), cluster.by_number["ab".index(key)]
+    client(pop.format(key))
+    owner.send(owner.peer(), add.format(key))
+    owner.turn()
+    owner.commit()
+    client.leave()
+    assert cluster.client(2)(count.format(key)) == [2]
+    assert (client(), any(cluster.home.shards.relay._sent.values())) == ([], False)
+
+
+def test_an_element_that_is_put_back_follows_its_key(cluster: Cluster) -> None:
+    client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
+    client("BLPOP b 0")
+    receive, link._on_message = link._on_message, lambda *it: late.append(it) if it[1] == REPLY else receive(*it)
+    cluster.client(1)("RPUSH b x y")
+    client.leave()
+    cluster.move(b=2)
+    link._on_message = receive
+    receive(*late.pop())
+    cluster.settle()
+    assert cluster.client(1)("LRANGE b 0 -1") == [[b"x", b"y"]]
+
+
+@pytest.mark.parametrize("line", ["BLPOP b 100", "XREAD BLOCK 100000 STREAMS b $"])
+def test_a_timeout_keeps_running_while_the_slot_moves(line: str) -> None:
+    cluster = Cluster(is_sharded=False)
+    client, since_s = cluster.client(), cluster.home.now_s
+    client(line)
+    for owner in (1, 2, 0):
+        cluster.run(3)
+        waited_ms = (cluster.home.now_s - since_s) * 1000
+        cluster.move(b=owner)
+        cluster.run(0.2)
+        # The time of the logs stands still here.
+        [wait] = cluster.by_number[owner].machine.tables.of(BlockedClientTable).all()
+        left_ms = wait.due_ms - cluster.home.node.now_ms
+        assert 100_000 - (cluster.home.now_s - since_s) * 1000 <= left_ms <= 100_001 - waited_ms
+
+
+def test_a_write_that_is_on_its_way_to_a_shard_when_that_retires_is_sent_again(cluster: Cluster) -> None:
+    client, links, late = cluster.client(), cluster.home.shards.links, []
+    link = links.to(2)
+    send, link.send = link.send, lambda *it: late.append(it) if it[0] == REQUEST else send(*it)
+    client("INCR c")
+    cluster.goal[slot_of(b"c")] = 1
+    cluster.set_goal(bytes(cluster.goal), 0, 1)
+    cluster.run(2)
+    assert cluster.home.table.plan.shard(2).state == "retired"
+    send(*late.pop())
+    assert client(seconds=0.3) == [1]
+    assert (links.to(2), cluster.home.map.problems) == (None, {})
 
 
 def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Cluster) -> None:

@@ -294,7 +294,7 @@ class ForwardCall(_message.Message):
     def __init__(self, call_id: _Optional[int] = ..., session_id: _Optional[int] = ..., db: _Optional[int] = ..., commands: _Optional[bytes] = ..., flags: _Optional[int] = ..., user: _Optional[bytes] = ...) -> None: ...
 
 class ForwardResponse(_message.Message):
-    __slots__ = ("greeting", "replies", "term", "refused", "commit_index", "confirmed_id", "now_ms", "refused_id", "refusals", "reads", "reports_reads")
+    __slots__ = ("greeting", "replies", "term", "refused", "commit_index", "confirmed_id", "now_ms", "refused_id", "refusals", "reads", "reports_reads", "lacks_slots")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -306,6 +306,7 @@ class ForwardResponse(_message.Message):
     REFUSALS_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     REPORTS_READS_FIELD_NUMBER: _ClassVar[int]
+    LACKS_SLOTS_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     replies: _containers.RepeatedCompositeFieldContainer[ForwardReply]
     term: int
@@ -317,7 +318,8 @@ class ForwardResponse(_message.Message):
     refusals: int
     reads: _containers.RepeatedCompositeFieldContainer[ScriptReads]
     reports_reads: bool
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[ForwardReply, _Mapping]]] = ..., term: _Optional[int] = ..., refused: _Optional[bool] = ..., commit_index: _Optional[int] = ..., confirmed_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., refused_id: _Optional[int] = ..., refusals: _Optional[int] = ..., reads: _Optional[_Iterable[_Union[ScriptReads, _Mapping]]] = ..., reports_reads: _Optional[bool] = ...) -> None: ...
+    lacks_slots: bool
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[ForwardReply, _Mapping]]] = ..., term: _Optional[int] = ..., refused: _Optional[bool] = ..., commit_index: _Optional[int] = ..., confirmed_id: _Optional[int] = ..., now_ms: _Optional[int] = ..., refused_id: _Optional[int] = ..., refusals: _Optional[int] = ..., reads: _Optional[_Iterable[_Union[ScriptReads, _Mapping]]] = ..., reports_reads: _Optional[bool] = ..., lacks_slots: _Optional[bool] = ...) -> None: ...
 
 class ScriptReads(_message.Message):
     __slots__ = ("session_id", "index", "current", "changed", "overwritten", "is_complete")
