@@ -33,7 +33,7 @@ def store(node: NodeProcess, keys: dict[bytes, bytes]) -> None:
 
 def keys_of(node: NodeProcess) -> list[bytes]:
     """Return the keys of a node's own shard."""
-    with cluster_port_client(node) as client:
+    with cluster_port_client(node) if "cluster" in node.addresses else node.client() as client:
         return client.keys()
 
 
