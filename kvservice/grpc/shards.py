@@ -125,7 +125,8 @@ class ShardService:
             response.large_slots.add(slot=slot, keys=large[slot].keys, bytes=large[slot].size_bytes, is_moved=is_moved)
         if not request.dry_run:
             active = [b"%d" % number for number in sorted(goal.active)]
-            version = await self._ask(HOME, [GOAL, b"%d" % plan.goal_version, goal.by_slot, *active])
+            removed = [b"-%d" % number for number in request.remove.numbers]
+            version = await self._ask(HOME, [GOAL, b"%d" % plan.goal_version, goal.by_slot, *active, *removed])
             response.goal_version = cast("int", version)
         return response
 

@@ -1,8 +1,14 @@
-"""One parcel moves between real nodes, which are killed at every step of its way."""
+"""Parcels move between real nodes, which are killed at every step of their way."""
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
+from random import Random
+from urllib.request import urlopen
+
 import grpc
+import redis
 
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.parcels import CHUNK_BYTES
@@ -12,6 +18,8 @@ from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses
 
 LATER_MS = 4_000_000_000_000
+PATIENT = ("--leader-wait-ms", "30000", "--outcome-timeout-ms", "30000")
+"""On a busy machine an election takes long, and clients would get errors meanwhile."""
 OF_TARGET = ("move-received", "move-loaded")
 WRITES = (
     f"SET {{a}}text hello PXAT {LATER_MS}", "RPUSH {a}list x y", "SADD {a}set 1 2", "ZADD {a}zset 1.5 m",
@@ -21,14 +29,15 @@ WRITES = (
 KEYS = ("a", "{a}text", "{a}list", "{a}set", "{a}zset", "{a}hash", "{a}stream", "{a}long")
 
 
-def content_at(node):
+def content_at(node, tag="a"):
     call = node.client().execute_command
-    return [(call("DUMP", key), call("PEXPIRETIME", key)) for key in KEYS]
+    keys = [tag, *(key.replace("{a}", f"{{{tag}}}") for key in KEYS[1:])]
+    return [(call("DUMP", key), call("PEXPIRETIME", key)) for key in keys]
 
 
-def increment_once(node):
+def increment_once(node, key="a"):
     with grpc.insecure_channel(node.grpc_endpoint) as channel:
-        request = kv_pb2.ExecuteRequest(args=[b"INCR", b"a"], request_id="once")
+        request = kv_pb2.ExecuteRequest(args=[b"INCR", key.encode()], request_id=f"once {key}")
         return kv_pb2_grpc.KVServiceStub(channel).Execute(request, timeout=TIMEOUT_S).value
 
 
@@ -63,3 +72,123 @@ def test_a_move_survives_kill_9_at_every_step_on_both_sides(tmp_path):
         assert increment_once(target) == first_reply
         assert content_at(target) == before
         assert [node.client().info("keyspace").get("db0", {}).get("keys") for node in ahead] == [None, len(KEYS)]
+
+
+def move(cluster, tag, at, *options):
+    """Move a slot to shard 1, and wait until the plan is done. Any call may fail while a leader is killed."""
+
+    def is_planned():
+        with suppress(RuntimeError):
+            cluster.shard_ctl("move", str(slot_of(tag.encode())), "--to", "1", "--no-wait", *options, at=at)
+            return True
+
+    def is_done():
+        listed = json.loads(cluster.shard_ctl("list", "-o", "json", at=at))
+        ranges = listed["shards"][1]["slots"]
+        return listed["is_done"] and any(each["first"] <= slot_of(tag.encode()) <= each["last"] for each in ranges)
+
+    cluster[0].until(is_planned, "the plan to be written")
+    cluster[0].until(is_done, "the plan to be done")
+
+
+def make_leader(shard, node):
+    def leads():
+        with suppress(RuntimeError):
+            if shard.leader() is not node:
+                shard.ctl("transfer", node.name)
+        return shard.leader() is node
+
+    shard.until(leads, f"{node.name} to lead")
+
+
+def test_followers_finish_a_move_whose_leader_is_killed_at_any_step(tmp_path):
+    with ShardProcesses(tmp_path, nodes=3, options=PATIENT) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        witness, moved = cluster[0]["n2"], {}
+        # A node that restarts passes the points of applied entries again, so those come first or are counted.
+        steps = [("move-given", "move-received"), ("move-asked", "move-loaded")]
+        steps += [("move-sent",), ("move-taken",), ("move-forgotten",)]
+        assert {point for points in steps for point in points} == {*MOVE_CRASH_POINTS}
+        for points in steps:
+            victims = [cluster[number]["n1"] for number in range(len(points))]
+            for node, point in zip(victims, points, strict=True):
+                node.kill()
+                node.environment["REDAN_CRASH_POINT"] = f"{point}:{len(moved) + 1 if point == 'move-loaded' else 1}"
+                node.launch()
+            for node in victims:
+                node.wait_until_ready()
+            while any(node.is_running for node in victims):
+                assert len(moved) < 3 * len(steps), f"no crash at {points}"
+                for number, node in enumerate(victims):
+                    if node.is_running:
+                        make_leader(cluster[number], node)
+                tag = f"tag{len(moved)}"
+                for line in WRITES:
+                    witness.client().execute_command(*line.replace("{a}", f"{{{tag}}}").split())
+                moved[tag] = increment_once(witness, tag), content_at(witness, tag)
+                move(cluster, tag, witness)
+
+        for number, count in enumerate([None, len(moved) * len(KEYS)]):
+            cluster[number]["n1"].environment["REDAN_CRASH_POINT"] = None
+            cluster[number]["n1"].start()
+            cluster[number].until_all_applied()
+            clients = [node.client() for node in cluster[number].running()]
+            assert [client.info("keyspace").get("db0", {}).get("keys") for client in clients] == [count] * 3
+        for node in cluster[1].running():
+            assert {tag: (increment_once(node, tag), content_at(node, tag)) for tag in moved} == moved
+
+
+def test_a_slot_of_50_megabytes_arrives_and_is_read_through_the_relay(tmp_path):
+    with ShardProcesses(tmp_path, options=("--value-bytes-max", "32mb")) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        source, value = cluster[0]["n1"], Random(0).randbytes(30_000_000)
+        client = source.client()
+        client.set("a", value)
+        for part in range(10):
+            client.mset({f"{{a}}{part}:{number}": bytes(1000) for number in range(1000)})
+            client.hset("{a}hash", mapping={f"{part}:{number}": bytes(1000) for number in range(1000)})
+        move(cluster, "a", source, "--allow-pause")
+        assert cluster[1]["n1"].client().info("keyspace")["db0"]["keys"] == 10_002
+        assert (client.get("a") == value, len(client.hgetall("{a}hash"))) == (True, 10_000)
+
+
+def has_report_of(node, name):
+    host, port = node.addresses["admin"]
+    with urlopen(f"http://{host}:{port}/v1/cluster", timeout=TIMEOUT_S) as answer:
+        return any(member["name"] == name and member["version"] for member in json.load(answer)["members"])
+
+
+def test_a_move_waits_for_the_settings_of_every_member_and_stops_one_that_it_could_not_ask(tmp_path):
+    with ShardProcesses(tmp_path) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        source, target = cluster[0]["n1"], cluster[1]
+        with redis.Redis(port=source.addresses["resp"][1], db=5) as client:
+            client.set("a", 1)
+
+        def listed():
+            return json.loads(cluster.shard_ctl("list", "-o", "json", at=source))
+
+        learner = target.joining("n2", "--databases", "4").start()
+        target.until(lambda: has_report_of(target["n1"], "n2"), "the report of the learner")
+        cluster.shard_ctl("move", str(slot_of(b"a")), "--to", "1", "--no-wait")
+        target.until(lambda: "shard 1 has 4 databases" in listed()["shards"][0]["problem"], "the reason")
+
+        learner.kill()
+        target["n1"].kill()
+        target["n1"].start()
+        target.until(lambda: listed()["is_done"], "the plan to be done")
+        learner.launch()
+        assert learner.wait() != 0
+        assert "start with --databases 6 or more" in learner.log_path.read_text()
+
+
+def test_a_shard_that_was_never_added_can_be_removed_after_it_has_stopped(tmp_path):
+    with ShardProcesses(tmp_path) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        cluster[1].kill_all()
+        cluster.shard_ctl("remove", "1")
+        assert json.loads(cluster.shard_ctl("list", "-o", "json"))["shards"][1]["state"] == "retired"
