@@ -75,6 +75,8 @@ class Links:
         self.is_running = False
         self.is_in_use: Callable[[Link], bool] = lambda _link: False
         """Returns whether replies are outstanding on a link. Closing it would make refused writes UNKNOWN."""
+        self.registration: Callable[[int], list[bytes]] = lambda _number: [REGISTER]
+        """Returns how the command begins that registers a new cluster under a number."""
         self.on_opened: list[Callable[[Link], None]] = []
 
     def to(self, number: int) -> Link | None:
@@ -258,7 +260,8 @@ class Links:
         elif self._may_register(greeting):
             self._registering.append(link)
             words = (str(greeting.number), greeting.cluster_id, *greeting.addresses)
-            self._replica.client.ask(0, [[REGISTER, *map(str.encode, words)]], partial(self._registered, link))
+            command = [*self.registration(greeting.number), *map(str.encode, words)]
+            self._replica.client.ask(0, [command], partial(self._registered, link))
         else:
             text = f"the plan of shard {self._number} does not have the cluster {link.cluster_id} as shard {link.shard}"
             link.send(REFUSAL, text.encode())

@@ -18,7 +18,7 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from kvservice.commands.internal.shard_moves import ASK
-from kvservice.commands.internal.shard_plans import COPY, DONE, REGISTER, SETTLED, copy_of
+from kvservice.commands.internal.shard_plans import COPY, DONE, REGISTER, REPLACE, SETTLED, copy_of
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import PlanRefused
 from kvservice.observability.logs import Event, Log
@@ -59,6 +59,7 @@ class Planning:
         self._logged = ""
         links.on_opened.append(self._opened)
         links.on(PLAN, self._received)
+        links.registration = self._registration
 
     def check(self) -> None:
         """Do what is due."""
@@ -129,12 +130,21 @@ class Planning:
             self._ask(HOME, [REGISTER, b"%d" % self._number, *map(str.encode, (cluster_id, *addresses))])
 
     def _is_reached(self, plan: Plan) -> bool:
-        for shard in plan.shards:
-            report = self._map.report_of(shard.number)
-            is_there = report is not None and report.is_at_goal and report.goal_version == plan.goal_version
-            if shard.may_own and not is_there:
-                return False
-        return True
+        return not any(shard.may_own and not self._is_at_goal(plan, shard.number) for shard in plan.shards)
+
+    def _is_at_goal(self, plan: Plan, number: int) -> bool:
+        report = self._map.report_of(number)
+        return report is not None and report.is_at_goal and report.goal_version == plan.goal_version
+
+    def _registration(self, number: int) -> list[bytes]:
+        """Let a new cluster replace a leaving shard that is lost, once the active shards have all slots.
+
+        The plan would otherwise wait for ever. The lost shard may have a parcel left, but then reaches nobody.
+        """
+        plan = self._map.plan
+        if plan is None or self._map.is_reachable(number) or not all(self._is_at_goal(plan, it) for it in plan.active):
+            return [REGISTER]
+        return [REPLACE, b"%d" % plan.goal_version]
 
     def _ask(self, shard: int, command: Args) -> None:
         name = command[0]

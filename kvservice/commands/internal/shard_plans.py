@@ -5,6 +5,7 @@ In the log of shard 0, where GOAL answers the version of the goal, and the other
     REDAN.SHARD.PREPARE <cluster id> <peer address> …             turns the rules on, with one shard
     REDAN.SHARD.UNPREPARE                                         turns them off, while there is only that shard
     REDAN.SHARD.REGISTER <number> <cluster id> <peer address> …   adds a shard without slots, or updates its addresses
+    REDAN.SHARD.REPLACE <goal version> <number> <cluster id> …    the same, in the place of a leaving shard that is lost
     REDAN.SHARD.GOAL <goal version> <goal> <active number> …      replaces that version of the goal
                                                                   -<number> among them retires a registered shard
     REDAN.SHARD.DONE <goal version>                               records that it is reached, and retires leaving shards
@@ -20,7 +21,8 @@ REDAN.SHARD.SETTLED reads whether a shard owns exactly its part of the goal, and
 REDAN.SHARD.READ is a read that answers a shard's plan, or null.
 
 Guarantees: all can be repeated after an unknown outcome, except that GOAL then reports a changed plan.
-Leaves to the caller: proposing DONE only when every shard that may own slots has reported that it is at this goal.
+Leaves to the caller: proposing DONE only when every shard that may own slots has reported that it is at this goal,
+and REPLACE only when every active shard has.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 PREPARE: Final = b"REDAN.SHARD.PREPARE"
 UNPREPARE: Final = b"REDAN.SHARD.UNPREPARE"
 REGISTER: Final = b"REDAN.SHARD.REGISTER"
+REPLACE: Final = b"REDAN.SHARD.REPLACE"
 GOAL: Final = b"REDAN.SHARD.GOAL"
 DONE: Final = b"REDAN.SHARD.DONE"
 COPY: Final = b"REDAN.SHARD.PLAN"
@@ -83,9 +86,21 @@ def _unprepare(context: Context, _args: Args) -> Reply:
 
 @command.internal(REGISTER, -3, "write", level=3)
 def _register(context: Context, args: Args) -> Reply:
+    return _add_shard(context.tables.of(ShardTable), args[1:], owners=(ShardState.ACTIVE, ShardState.LEAVING))
+
+
+@command.internal(REPLACE, -4, "write", level=3)
+def _replace(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
+    if int(args[1]) != _plan_at_home(table).goal_version:
+        raise PlanRefused("the plan has changed meanwhile")
+    return _add_shard(table, args[2:], owners=(ShardState.ACTIVE,))
+
+
+def _add_shard(table: ShardTable, words: Args, owners: tuple[ShardState, ...]) -> int:
+    """Enter a shard into the plan. It cannot take the number of one whose state is among ``owners``."""
     plan = _plan_at_home(table)
-    number, cluster_id = int(args[1]), args[2].decode()
+    number, cluster_id = int(words[0]), words[1].decode()
     if not 0 <= number < SHARDS_MAX:
         raise PlanRefused(f"shards have the numbers 0 to {SHARDS_MAX - 1}, not {number}")
     if twin := next((each for each in plan.shards if each.cluster_id == cluster_id and each.number != number), None):
@@ -94,9 +109,12 @@ def _register(context: Context, args: Args) -> Reply:
     state = ShardState.REGISTERED
     if known is not None and known.cluster_id == cluster_id:
         state = known.state
-    elif known is not None and known.may_own:
-        raise PlanRefused(f"shard {number} is the cluster {known.cluster_id}, not {cluster_id}; use another number")
-    shard = Shard(number, cluster_id, _addresses(args[3:]), state)
+    elif known is not None and known.state in owners:
+        raise PlanRefused(
+            f"shard {number} is the cluster {known.cluster_id}, not {cluster_id}; use another number, or first run "
+            f"`redan ctl shard remove {number}`"
+        )
+    shard = Shard(number, cluster_id, _addresses(words[2:]), state)
     if shard == known:
         return plan.version
     shards = sorted([shard, *(each for each in plan.shards if each is not known)], key=lambda each: each.number)

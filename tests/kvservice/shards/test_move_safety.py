@@ -170,3 +170,23 @@ def test_a_shard_is_not_retired_on_a_report_from_before_its_last_parcel():
     leaving.table.changed()
     network.run(10)
     assert (network.home.table.plan.shard(2).state, leaving.table.outbox) == ("retired", None)
+
+
+@pytest.mark.parametrize("has_slot", [False, True])
+def test_a_new_cluster_replaces_a_lost_shard_that_is_removed_unless_a_slot_is_lost_with_it(has_slot):
+    network = Network()
+    network.prepare()
+    network.add(1, "one", "b:1")
+    network.run(1)
+    network.set_goal(bytes(has_slot and slot == SLOT for slot in range(SLOTS)), 0, 1)
+    network.run(3)
+    assert network.home.table.plan.is_done
+    network.nodes.pop("b:1").shards.stop()
+    new = network.add(1, "new", "c:1")
+    network.run(3)
+    assert "shard remove 1" in new.map.problems[0]
+    network.set_goal(bytes(SLOTS), 0)
+    network.run(10)
+    plan = network.home.table.plan
+    expected = ("one", "leaving", False) if has_slot else ("new", "registered", True)
+    assert (plan.shard(1).cluster_id, plan.shard(1).state, plan.is_done) == expected

@@ -7,7 +7,7 @@ from random import Random
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.shard_copies import ADOPT, HOLD, RESTORED
 from kvservice.commands.internal.shard_moves import ASK, FORGET, GIVE, PART
-from kvservice.commands.internal.shard_plans import COPY, DONE, GOAL, PREPARE, REGISTER, UNPREPARE
+from kvservice.commands.internal.shard_plans import COPY, DONE, GOAL, PREPARE, REGISTER, REPLACE, UNPREPARE
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.state_machine.machine import Machine
@@ -59,7 +59,8 @@ class ShardEntries:
             return [] if theirs.plan is None else [encoded(COPY, 1, theirs.plan.encode())]
         planning = encoded(COPY, 1, theirs.plan.encode()) if number else self._planning(ours, theirs)
         tags = [tag for tag in TAGS if ours.owned[slot_of(tag)]]
-        return [*(self._write(tag) for tag in tags), *self._moving(number, ours, theirs), planning]
+        third = [] if number or ours.plan.shard(2) else [encoded(REPLACE, ours.plan.goal_version, 2, "id2", "host:2")]
+        return [*(self._write(tag) for tag in tags), *self._moving(number, ours, theirs), *third, planning]
 
     def _planning(self, ours, theirs):
         plan = ours.plan
