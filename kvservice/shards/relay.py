@@ -175,6 +175,7 @@ class Relay:
         self.paused: dict[Round, object] = {}
         """The rounds that wait for their next attempt, each with the token of that pause."""
         received.on(messages.REPLY, self._reply_received)
+        received.on(messages.OFFER, self._offer_received)
         links.is_in_use = lambda link: bool(self._sent.get(link))
         self.map.on_change.append(self._map_changed)
         self._watches.forget_elsewhere = self._forget_elsewhere
@@ -258,6 +259,9 @@ class Relay:
             if len(replies) != len(sent[number].commands):
                 raise ValueError(f"{len(replies)} replies do not answer request {number}")
             sent.pop(number).answered(replies)
+
+    def _offer_received(self, link: Link, payload: bytes) -> None:
+        self._control(link, messages.decode_offer(payload), Action.ACCEPT)
 
     def _control(self, link: Link, number: int, action: Action) -> None:
         link.send(messages.CONTROL, messages.encode(Control(action, number)))

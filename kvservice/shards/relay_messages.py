@@ -2,7 +2,8 @@
 
     REQUEST   commands, with everything of their session that can change what they do
     REPLY     the number of a request, and one reply for each of its commands
-    CONTROL   ends a request that blocks, or a watch
+    OFFER     the number of a request that has popped elements; its REPLY follows once the offer is accepted
+    CONTROL   ends a request that blocks, or a watch, or accepts an offer
     PIECE     the beginning of the next message, which is too long to be sent whole
 
 Guarantees: no message on a link is longer than PIECE_BYTES.
@@ -20,7 +21,7 @@ import msgspec
 from kvservice.shards.link import Link
 from kvservice.shards.links import Links
 
-REQUEST, REPLY, CONTROL, PIECE = range(16, 20)
+REQUEST, REPLY, CONTROL, PIECE, OFFER = range(16, 21)
 PIECE_BYTES: Final = 1024 * 1024
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Requests are refused while more than this waits to be sent on their link, in either direction."""
@@ -57,6 +58,7 @@ class Action(IntEnum):
     LEAVE = 1
     """End a request whose client has gone. It is still answered, in case that has happened already."""
     UNWATCH = 2
+    ACCEPT = 3
 
 
 class Control(msgspec.Struct, array_like=True):
@@ -70,6 +72,7 @@ class Control(msgspec.Struct, array_like=True):
 encode: Final = msgspec.msgpack.Encoder().encode
 decode_request: Final = msgspec.msgpack.Decoder(Request).decode
 decode_reply: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
+decode_offer: Final = msgspec.msgpack.Decoder(int).decode
 decode_control: Final = msgspec.msgpack.Decoder(Control).decode
 
 

@@ -5,6 +5,9 @@ a WATCH outlives its request. The replicated state needs a name of this node for
 are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one that no
 watch has, and EXEC then returns null.
 
+What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
+that, no client can have got it, so it is put back, as it is for a follower that has failed.
+
 Guarantees: a request is answered once. A command is refused with Moved, together with all
 others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here.
 Leaves to the caller: admitting the commands, and sending them again (shards/relay).
@@ -114,6 +117,8 @@ class _Caller:
 
     def __init__(self) -> None:
         self.sessions: dict[int, RelayedSession] = {}
+        self.offered: dict[int, tuple[Request, Reply]] = {}
+        """By number, the requests whose offer has not been accepted yet."""
         self.watches: dict[bytes, bytes] = {}
         """This node's name for each of the caller's."""
 
@@ -178,7 +183,7 @@ class Relayed:
                 name, args[1] = args[1], self._watch_name(caller, args)
                 if is_exec and caller.watches.pop(name, b""):
                     taken[at] = args[1]
-        answered = partial(self._answer, link, request.number, taken)
+        answered = partial(self._answer_or_offer, link, request, taken)
         self.run(request, answered, partial(caller.sessions.__setitem__, request.number))
 
     def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
@@ -196,6 +201,16 @@ class Relayed:
             caller.watches[args[1]] = name
         return name
 
+    def _answer_or_offer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
+        # A blocking command is alone in its request.
+        if len(replies) > 1 or not self._replica.blocked.has_popped(request.commands[0], replies[0]):
+            self._answer(link, request.number, taken, replies)
+            return
+        caller = self._callers[link]
+        del caller.sessions[request.number]
+        caller.offered[request.number] = request, replies[0]
+        link.send(messages.OFFER, messages.encode(request.number))
+
     def _answer(self, link: Link, number: int, taken: dict[int, bytes], replies: list[Reply]) -> None:
         """Send replies. ``taken`` has the watches of the request's EXECs, by position."""
         if link in self._callers:
@@ -212,6 +227,9 @@ class Relayed:
             return
         if control.action is Action.UNWATCH:
             self._connections.watches.forget(caller.watches.pop(control.watch, b""))
+        elif control.action is Action.ACCEPT:
+            if (offered := caller.offered.pop(control.number, None)) is not None:
+                self._answer(link, control.number, {}, [offered[1]])
         elif control.number in caller.sessions and control.action is Action.UNBLOCK:
             caller.sessions[control.number].unblock()
         elif control.number in caller.sessions:
@@ -222,5 +240,8 @@ class Relayed:
         for session in caller.sessions.values():
             # Nothing is sent on a closed link.
             session.leave()
+        # The newest first, so that a list gets its order back.
+        for request, reply in reversed(caller.offered.values()):
+            self._replica.blocked.give_back(self._replica.ids.new_name(), request.db, request.commands[0], reply)
         for name in caller.watches.values():
             self._connections.watches.forget(name)

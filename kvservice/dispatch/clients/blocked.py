@@ -366,10 +366,16 @@ class BlockedClients:
         else:
             self.on_moved(client).then(client.pending.resolve)
 
+    def has_popped(self, args: Args, reply: Reply) -> bool:
+        """Return whether a reply has elements that can be pushed back."""
+        if is_null(reply) or isinstance(reply, (ErrorReply, Status)):
+            return False
+        blocking = self._machine.table.spec_for(args).blocking
+        return blocking is not None and blocking.give_back is not None
+
     def give_back(self, name: bytes, db: int, args: Args, reply: Reply) -> None:
         """Push back what a command has popped for a client that has gone. A unique name makes it safe to retry."""
-        blocking = self._machine.table.spec_for(args).blocking
-        if blocking is None or blocking.give_back is None or is_null(reply) or isinstance(reply, (ErrorReply, Status)):
+        if not self.has_popped(args, reply):
             return
         command = [GIVE_BACK, encode_replies([reply]), *args]
         spec = self._machine.table.find_any(GIVE_BACK)

@@ -302,6 +302,15 @@ def test_an_element_whose_client_leaves_before_it_arrives_is_put_back(
     assert (client(), any(cluster.home.shards.relay._sent.values())) == ([], False)
 
 
+def test_what_is_popped_for_the_clients_of_a_node_that_has_fallen_silent_is_put_back(cluster: Cluster) -> None:
+    clients, owner = [cluster.client(), cluster.client()], cluster.client(1)
+    assert [client("BLPOP b 0") for client in clients] == [[], []]
+    cluster.silent.add("b:1")
+    assert owner("RPUSH b x y z", "LRANGE b 0 -1") == [3, [b"z"]]
+    cluster.run(4)
+    assert (owner("LRANGE b 0 -1"), [client() for client in clients]) == ([[b"x", b"y", b"z"]], [["UNKNOWN"]] * 2)
+
+
 def test_an_element_that_is_put_back_follows_its_key(cluster: Cluster) -> None:
     client, link, late = cluster.client(), cluster.home.shards.links.to(1), []
     client("BLPOP b 0")
