@@ -68,6 +68,8 @@ KINDS: Final = {
     "outbox": Kind(0, "slots-do-not-move", "Slots have been on their way to another shard for 10 s."),
     "plan_stuck": Kind(0, "slots-do-not-move", "The plan of the shards is not done, and no slot has moved for 60 s."),
 }
+SHARD_KINDS: Final = frozenset({"shard_unreachable", "outbox", "plan_stuck"})
+"""These exist only in a cluster that is prepared for shards."""
 _CERTIFICATES: Final = {
     "clients": ("client_certificate", "tls_cert and tls_key"),
     "peers": ("peer_certificate", "peer_tls_cert and peer_tls_key"),
@@ -117,8 +119,7 @@ def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: L
 
 def _for(facts: Facts, commands: Mapping[str, str], name: str) -> list[str]:
     """Return the one of ``commands`` that fits the supervisor, for the member ``name``; nothing if none fits."""
-    unit = f"redan@{facts.shards.own}" if facts.shards and facts.shards.own else "redan"
-    return [commands[facts.supervisor].format(name=name, unit=unit)] if facts.supervisor in commands else []
+    return [commands[facts.supervisor].format(name=name, unit=facts.unit)] if facts.supervisor in commands else []
 
 
 def _of_members(facts: Facts) -> Iterator[Alarm]:

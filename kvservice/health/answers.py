@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from kvservice.node.shard_summary import ShardsSummary
 
@@ -97,8 +97,8 @@ class ClusterState(Struct, frozen=True):
     """The most severe first."""
     events: list[ClusterEvent]
     """The newest first."""
-    shards: ShardsSummary | None = None
-    """Null unless the cluster is prepared for shards. All other fields describe the responding node's shard."""
+    shards: ShardsSummary | UnsetType = UNSET
+    """Absent unless the cluster is prepared for shards. All other fields describe the responding node's shard."""
 
 
 class Series(Struct, frozen=True):

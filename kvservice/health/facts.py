@@ -21,6 +21,12 @@ def supervisor_of(name: str, environment: Mapping[str, str]) -> Supervisor:
     return "systemd" if environment.get("NOTIFY_SOCKET") else ""
 
 
+def unit_of(environment: Mapping[str, str]) -> str:
+    """Return the node's systemd unit. An instance of redan@.service is known by its RuntimeDirectory."""
+    shard = environment.get("RUNTIME_DIRECTORY", "").rpartition("/redan-")[2]
+    return f"redan@{shard}" if shard.isdecimal() else "redan"
+
+
 class MemberFacts(Struct, frozen=True):
     """One member."""
 
@@ -55,6 +61,7 @@ class Facts(Struct, frozen=True):
     """When a backup was last reported; None if there never was one."""
     supervisor: Supervisor = ""
     """What has started this node. Advice assumes that the other members are started in the same way."""
+    unit: str = "redan"
     cluster_id: str = ""
     shards: ShardsSummary | None = None
     moved_s: float = 0.0

@@ -11,7 +11,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from kvservice.health.alarms import KINDS
+from kvservice.health.alarms import KINDS, SHARD_KINDS
 from kvservice.health.monitor import Vitals
 
 
@@ -26,7 +26,8 @@ class VitalsMetrics(Collector):
         facts, alarms = self._vitals.assess()
         raised = GaugeMetricFamily("redan_alarms", "Alarms of each kind that this node has raised.", labels=["alarm"])
         for kind in KINDS:
-            raised.add_metric([kind], sum(alarm.kind == kind for alarm in alarms))
+            if facts.shards is not None or kind not in SHARD_KINDS:
+                raised.add_metric([kind], sum(alarm.kind == kind for alarm in alarms))
         yield raised
         if facts.can_judge:
             yield GaugeMetricFamily(

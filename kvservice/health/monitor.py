@@ -15,7 +15,7 @@ from shlex import quote
 from time import monotonic, time
 from typing import Final
 
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 
 from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
@@ -33,7 +33,7 @@ from kvservice.health.answers import (
     SnapshotList,
 )
 from kvservice.health.events import Events
-from kvservice.health.facts import Facts, MemberFacts, supervisor_of
+from kvservice.health.facts import Facts, MemberFacts, supervisor_of, unit_of
 from kvservice.health.inspection import Inspection
 from kvservice.health.report import Report
 from kvservice.health.reporter import Reporter
@@ -75,8 +75,10 @@ class Vitals:
         self._node = node
         self._members = members
         self._supervisor = supervisor_of(members.name, os.environ)
+        self._unit = unit_of(os.environ)
         self._is_peer_up = peers.liveness.is_up
         self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
+        node.members_settings = self._roster.settings
         self.repairs: Callable[[], Repairs | None] = lambda: None
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)
@@ -122,7 +124,7 @@ class Vitals:
             keys=sum(database.key_count for database in self._node.machine.databases),
             alarms=alarms,
             events=list(self._events.newest),
-            shards=facts.shards,
+            shards=facts.shards or UNSET,
         )
 
     def history(self) -> History:
@@ -210,6 +212,7 @@ class Vitals:
             usual_ms=self._samples.usual_ms,
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
             supervisor=self._supervisor,
+            unit=self._unit,
             cluster_id=self._members.cluster_id,
             shards=shards,
             moved_s=self._moved_s,

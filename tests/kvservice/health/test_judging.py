@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
-from kvservice.health.facts import Facts, MemberFacts, supervisor_of
+from kvservice.health.facts import Facts, MemberFacts, supervisor_of, unit_of
 from kvservice.health.report import DiskSpace, Report
 from kvservice.health.speed import speed_in_words
 from kvservice.health.summary import verdict_of
@@ -147,8 +147,9 @@ def test_what_lasts_raises_its_alarm_and_no_other(scene, titles):
 def test_the_verdict_and_the_advice_name_the_shard():
     spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
     assert spare.endswith("fail. This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
-    [down] = lasting(60, gone="n3", supervisor="systemd", **with_shard(own=1))
-    assert down.commands[0] == "systemctl start redan@1"
+    for directory, unit in {"redan": "redan", "redan-0": "redan@0", "redan-12": "redan@12"}.items():
+        [down] = lasting(60, gone="n3", supervisor="systemd", unit=unit_of({"RUNTIME_DIRECTORY": f"/run/{directory}"}))
+        assert down.commands[0] == f"systemctl start {unit}"
     [stuck] = lasting(60, moved_s=NOW, **with_shard(to_move=5, waiting="no room"))
     assert "Shard 1: no room." in stuck.text
 
