@@ -48,7 +48,11 @@ class Event(StrEnum):
     NODE_READY = "node_ready", "The node is ready to serve clients."
     NODE_STOPPED = "node_stopped", "The process is exiting with this exit code."
     LISTENING = "listening", "A port is open."
-    LISTEN_FAILED = "listen_failed", "An address is in use, or does not belong to this machine. Exit code 1."
+    LISTEN_FAILED = (
+        "listen_failed",
+        "An address is in use, or does not belong to this machine. Exit code 1, except for a cluster port that opens "
+        "after `shard prepare`.",
+    )
     ACCEPT_FAILED = "accept_failed", "No file descriptor is left for a new client, which waits until one is free."
     BUFFERS_FULL = (
         "buffers_full",

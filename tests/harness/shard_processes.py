@@ -7,6 +7,7 @@ Leaves to the caller: asserting.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
 from functools import partial
@@ -20,7 +21,7 @@ from kvservice.cli.program import run_command
 from kvservice.keyspace.slots import slot_of
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
-from tests.harness.process import TIMEOUT_S
+from tests.harness.process import POLL_S, TIMEOUT_S
 
 
 class ShardProcesses:
@@ -87,6 +88,8 @@ class ShardProcesses:
         for node in self[0].running():
             self[0].until(partial(node.has_said, "feature_level_reached", feature_level=NEWEST_LEVEL), "the level")
         self.shard_ctl("prepare")
+        for node in self[0].running():
+            wait_for_cluster_port(node)
 
     def rebalance(self, shards: int) -> None:
         """Spread the slots over shards 0 to ``shards - 1``, and wait until all their nodes show the same map."""
@@ -140,8 +143,18 @@ class ShardProcesses:
         )
 
 
+def wait_for_cluster_port(node: ClusterNode) -> None:
+    """Wait until the cluster port listens, which on shard 0 needs a plan, and note its address."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while "cluster" not in node.addresses:
+        assert time.monotonic() < deadline, "the cluster port does not listen; is the cluster prepared?"
+        time.sleep(POLL_S)
+        node.read_addresses()
+
+
 def cluster_port_client(node: ClusterNode) -> redis.Redis:
     """Return a plain client of a node's cluster port, which follows no redirection and repeats nothing."""
+    wait_for_cluster_port(node)
     return redis.Redis(
         *node.addresses["cluster"], socket_timeout=TIMEOUT_S, retry=redis.retry.Retry(redis.backoff.NoBackoff(), 0)
     )

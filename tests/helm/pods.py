@@ -20,6 +20,7 @@ import ssl
 import subprocess
 import sys
 import time
+from itertools import product
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
@@ -34,6 +35,8 @@ POLL_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 1.0
 """What the kubelet waits for an answer where the manifest does not say."""
 PODS_MAX: Final = 7
+SHARD_1: Final = 11
+"""The last part of the address of the first pod of shard 1."""
 PASSWORD: Final = "correct horse"
 CLUSTER_SECRET: Final = "correct horse battery staple"
 _ENTER: Final = 'mount --bind "$0" /etc/hosts && exec "$@"'
@@ -201,8 +204,9 @@ class PodSet:
         services = self.domain.partition(".")[2]
         lines += [f"{self._network}.{ordinal + 1} {name}.{services}." for ordinal, name in enumerate(names)]
         lines += [f"{self._network}.{ordinal + 1} {self.domain}" for ordinal in range(3)]
-        for suffix in (self.domain, f"{services}."):
-            lines.append(f"{self._network}.{PODS_MAX + 1} {RELEASE}-redan-s1-0.{suffix}")
+        for ordinal, suffix in product(range(PODS_MAX), (self.domain, f"{services}.")):
+            lines.append(f"{self._network}.{SHARD_1 + ordinal} {RELEASE}-redan-s1-{ordinal}.{suffix}")
+        lines += [f"{self._network}.{SHARD_1 + ordinal} {self.domain}" for ordinal in range(3)]
         lines.append(f"{self._network}.1 {RELEASE}-redan")  # the service, as if it always chose the first pod
         (self._folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines]) + "\n")
         return self
@@ -221,13 +225,27 @@ class PodSet:
             self.pods.append(Pod(self._stateful_set, f"{RELEASE}-redan-{ordinal}", address, self._folder))
             self.pods[-1].start()
 
-    def add_shard(self) -> Pod:
-        """Do what Kubernetes does with shards=2 in a release of single nodes."""
-        (self._folder / "etc" / "shards").write_text("2")
-        stateful_set = one("StatefulSet", *self._options, "--set", "shards=2", ends="-s1")
-        self.pods.append(Pod(stateful_set, f"{RELEASE}-redan-s1-0", f"{self._network}.{PODS_MAX + 1}", self._folder))
-        self.pods[-1].start()
-        return self.pods[-1]
+    def scale_shards(self, shards: int, replicas: int = 1) -> list[Pod]:
+        """Do what Kubernetes does with one or two shards and a replicaCount; return the new pods."""
+        (self._folder / "etc" / "replicas").write_text(str(replicas))
+        (self._folder / "etc" / "shards").unlink(missing_ok=True)
+        if shards > 1:
+            (self._folder / "etc" / "shards").write_text(str(shards))
+        wanted = {}
+        for suffix, first in (("", 1), ("-s1", SHARD_1))[:shards]:
+            stateful_set = one("StatefulSet", *self._options, "--set", f"shards={shards}", ends=f"redan{suffix}")
+            for ordinal in range(replicas):
+                name = f"{RELEASE}-redan{suffix}-{ordinal}"
+                wanted[name] = Pod(stateful_set, name, f"{self._network}.{first + ordinal}", self._folder)
+        for pod in self.pods:
+            if pod.name not in wanted:
+                pod.kill()
+        running = {pod.name: pod for pod in self.pods}
+        self.pods = [running.get(name, pod) for name, pod in wanted.items()]
+        new = [pod for pod in self.pods if pod.name not in running]
+        for pod in new:
+            pod.start()
+        return new
 
     def wait_until_ready(self) -> None:
         """Wait until every pod is ready."""

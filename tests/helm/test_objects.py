@@ -37,7 +37,7 @@ def test_scaling_replaces_no_pod() -> None:
     assert (three["spec"]["replicas"], five["spec"]["replicas"]) == (3, 5)
     assert three["spec"]["template"] == five["spec"]["template"]
     assert three["spec"]["volumeClaimTemplates"] == five["spec"]["volumeClaimTemplates"]
-    assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5", "shards": "1"}
+    assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5"}
 
 
 def test_other_settings_do_replace_the_pods() -> None:
@@ -115,7 +115,7 @@ def test_services_lead_to_the_nodes_and_to_nobody_else() -> None:
 
 def test_ports_have_names_that_say_their_protocol() -> None:
     ports = {port["name"]: port["containerPort"] for port in node()["ports"]}
-    assert ports == {"resp": 6379, "cluster": 6390, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
+    assert ports == {"resp": 6379, "grpc-client": 7400, "grpc-peer": 7401, "http-admin": 7402}
     clients = {port["name"]: port for port in one("Service", ends="keys-redan")["spec"]["ports"]}
     assert set(clients) == {"resp", "grpc-client"}
     assert clients["grpc-client"]["appProtocol"] == "kubernetes.io/h2c"

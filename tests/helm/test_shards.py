@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import io
 import json
+import re
+import socket
+import subprocess
 import urllib.request
 
 import pytest
 import redis
 
 from helm.redan.files import add_shards, start
-from helm.redan.files.prepare import shards_refusal
-from tests.helm.charts import CHART, RELEASE, manifests, one, pod_of, ran, tool
-from tests.helm.pods import PASSWORD, PodSet, ctl
-from tests.helm.test_installed import upgrade
-from tests.helm.test_upgrade import run_hook
+from helm.redan.files.prepare import Release, second_shard_refusal, shards_refusal
+from tests.helm.charts import CHART, RELEASE, manifests, one, pod_of, program, ran, tool
+from tests.helm.pods import PASSWORD, READY_SECONDS_MAX, PodSet, ctl, program_path, with_names
+from tests.helm.test_upgrade import hook_command, run_hook
 
 THREE = ("--set", "shards=3")
 SETS = ["keys-redan", "keys-redan-s1", "keys-redan-s2"]
@@ -77,11 +80,56 @@ def test_wrong_values_are_refused(values, words):
     assert (code, words in text) == (1, True), text
 
 
-@pytest.mark.parametrize(("installed", "is_refused"), [("1", True), ("2", False)])
-def test_the_second_shard_waits_for_the_pods_of_the_last_upgrade(installed, is_refused, tmp_path):
-    updating = one("StatefulSet") | {"status": {"currentRevision": "a", "updateRevision": "b"}}
-    _, text = upgrade(tmp_path, {"StatefulSet": updating, "ConfigMap": {"data": {"shards": installed}}}, "shards=2")
-    assert ("still being replaced" in text) == is_refused
+def test_one_shard_has_no_trace_of_shards_but_a_label_and_the_rule_for_the_closed_cluster_port():
+    def texts(value):
+        """Yield all keys and values, but not the scripts."""
+        if isinstance(value, dict | list):
+            for each in value.items() if isinstance(value, dict) else value:
+                yield from texts([*each] if isinstance(each, tuple) else each)
+        elif not str(value).startswith('"""'):
+            yield str(value)
+
+    objects = manifests("--set", "backup.enabled=true,snapshots.enabled=true,monitoring.podMonitor.enabled=true")
+    found = {(each["kind"], text) for each in objects for text in texts(each) if re.search("shard|639|/role", text)}
+    assert found == {("StatefulSet", "redan/role"), ("NetworkPolicy", "6390")}
+
+
+def test_the_second_shard_is_refused_while_a_pod_has_no_cluster_port(monkeypatch):
+    def connect(address, _timeout):
+        if address == ("keys-redan-1.peers", 6390):
+            raise ConnectionRefusedError
+        return io.BytesIO()
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    home = Release("keys-redan", "peers", 3)
+    assert second_shard_refusal(home, 3, 6390).startswith("keys-redan-1 does not answer")
+    assert second_shard_refusal(home, 1, 6390) == ""
+
+
+def test_the_dashboard_selects_a_shard_adds_up_their_keys_and_shows_a_cluster_without_shards(tmp_path):
+    dashboard = json.loads((CHART / "files" / "dashboard.json").read_text())
+    targets = {panel["title"]: panel.get("targets", ()) for panel in dashboard["panels"]}
+    assert all(it["expr"].count("{") == it["expr"].count('shard=~"$shard"') for each in targets.values() for it in each)
+    [selector] = [each for each in dashboard["templating"]["list"] if each["name"] == "shard"]
+    assert selector["current"]["value"] == "$__all"
+    series = {'job="one",pod="a"': 5, 'job="one",pod="b"': 5}
+    series |= {'job="two",pod="a",shard="0"': 3, 'job="two",pod="b",shard="0"': 3, 'job="two",pod="c",shard="1"': 4}
+
+    def keys(job, shard, count):
+        expression = targets["Keys"][0]["expr"].replace("$namespace", ".*").replace("$job", job)
+        return {"expr": expression.replace("$shard", shard), "exp_samples": [{"labels": '{db="0"}', "value": count}]}
+
+    story = {
+        "input_series": [{"series": f'redan_keys{{db="0",{it}}}', "values": str(n)} for it, n in series.items()],
+        "promql_expr_test": [
+            keys("one", selector["allValue"], 5),
+            keys("two", selector["allValue"], 7),
+            keys("two", "1", 4),
+        ],
+    }
+    (tmp_path / "story.json").write_text(json.dumps({"tests": [{"interval": "1m", **story}]}))
+    code, text = ran(program("promtool"), "test", "rules", "story.json", folder=tmp_path)
+    assert code == 0, text
 
 
 @pytest.mark.parametrize(
@@ -89,7 +137,6 @@ def test_the_second_shard_waits_for_the_pods_of_the_last_upgrade(installed, is_r
     [
         ("", 1, 2, [], "shard prepare"),
         ("active", 1, 2, [], ""),
-        ("active", None, 2, [], "earlier chart"),
         (None, 1, 2, [], "needs a leader"),
         (None, 2, 1, [1], "needs a leader"),
         ("active active active", 3, 1, [], "removeShards={1,2}"),
@@ -125,6 +172,7 @@ def test_a_pod_finds_shard_0_also_if_the_release_is_named_like_a_shard():
 @pytest.mark.timeout(300)
 def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
     keys = [f"key{number}" for number in range(200)]
+    password_option = f"--password-file={tmp_path}/secrets/password"
 
     def hook(event, values):
         return run_hook(pods, event, f"replicaCount=1,{values}", f"--replicas-file={tmp_path}/etc/replicas")
@@ -141,12 +189,17 @@ def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
         pods.wait_until_ready()
         [first] = pods.pods
         first.client().mset({key: key for key in keys})
+        assert_no_trace_of_shards(pods)
         code, text = hook("pre-upgrade", "shards=2")
         assert (code, "shard prepare" in text) == (1, True), text
 
         assert pods.execute(*prepare_job()).returncode == 0
         assert hook("pre-upgrade", "shards=2") == (0, "")
-        second = pods.add_shard()
+        with redis.RedisCluster(
+            first.address, 6390, password=PASSWORD, address_remap=lambda to: (first.address, to[1])
+        ) as client:
+            assert client.get(keys[0]) == keys[0].encode(), "cluster clients can be tried with one shard"
+        [second] = pods.scale_shards(2)
         # Helm waits for this before it runs the hook.
         second.wait_until_ready()
         code, text = run_hook(pods, "post-upgrade", "replicaCount=1,shards=2")
@@ -169,9 +222,45 @@ def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
         assert listed() == ["active", "active"]
         code, text = hook("pre-upgrade", "shards=1,removeShards={1}")
         assert code == 0, text
-        second.kill()
+        pods.scale_shards(1)
         assert listed() == ["active", "retired"]
         assert values_through(first) == keys
+
+        # Without --wait, the hook can be ahead of the pod. The plan must not go to the shard whose volume is gone.
+        second.lose_volume()
+        with subprocess.Popen(
+            [*with_names(tmp_path), *hook_command("post-upgrade", "replicaCount=1,shards=2"), password_option],
+            env={"PATH": program_path()},
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as rebalancing:
+            try:
+                assert "waiting" in rebalancing.stderr.readline()
+                assert listed() == ["active", "retired"]
+                [second] = pods.scale_shards(2)
+                assert rebalancing.wait(READY_SECONDS_MAX) == 0
+            finally:
+                rebalancing.kill()
+        assert values_through(second) == keys
+        assert first.starts == 1
+
+
+def assert_no_trace_of_shards(pods):
+    [pod] = pods.pods
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((pod.address, 6390), 30)
+    shown = [
+        ctl(pods, "status"),
+        ctl(pods, "status", "-o", "json"),
+        pod.log_path.read_text(),
+        *pod.client().info("all"),
+    ]
+    for path in ("/metrics", "/v1/cluster", "/v1/members"):
+        with urllib.request.urlopen(f"http://{pod.address}:7402{path}", timeout=30) as answer:
+            shown.append(answer.read().decode())
+    # The name of the test is in the paths, and Redis has a field for shard channels.
+    text = "\n".join(shown).replace(str(pods.folder), "").replace("pubsubshard_channels", "")
+    assert re.findall(r".{0,40}(?:shard|outbox|plan_stuck|:6390\b).{0,40}", text, re.IGNORECASE) == []
 
 
 def prepare_job():

@@ -26,7 +26,9 @@ def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str
         assert {port["targetPort"] for port in spec.get("ports", ())} <= opened
         assert {found["port"] for found in spec.get("endpoints", spec.get("podMetricsEndpoints", ()))} <= opened
         if manifest["kind"] == "NetworkPolicy":
-            assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened
+            # These listen only once the cluster is prepared for shards.
+            cluster_ports = {port for name, port in (("resp", 6390), ("resp-tls", 6391)) if name in opened}
+            assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened | cluster_ports
 
 
 def test_every_mounted_certificate_is_issued_and_no_client_passes_for_a_node() -> None:

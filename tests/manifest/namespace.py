@@ -51,18 +51,18 @@ class Namespace:
                 (places[path] / "lost+found").mkdir(parents=True, exist_ok=True)
         return places
 
-    def run(self, pods: PodSet, manifest: Manifest, kind: str = "containers") -> CompletedProcess[str]:
-        """Run the container of an object to its end, which has to be a success. /data is the first pod's volume."""
-        (container,) = pod_spec_of(manifest)[kind]
+    def run(self, pods: PodSet, manifest: Manifest, kind: str = "containers", *more: str) -> CompletedProcess[str]:
+        """Run the containers of an object, which have to succeed. /data is the volume of a StatefulSet's first pod."""
         places = self.mount(manifest, Path(tempfile.mkdtemp(dir=self._folder)), kind)
-        places["/data"] = pods.folder / "keys-redan-0"
+        places["/data"] = pods.folder / f"{manifest['metadata']['name']}-0"
 
         def placed(text: str) -> str:
             return re.sub(r"^/data$|^/backup|/run/secrets/[\w-]+", lambda found: str(places[found[0]]), text)
 
-        variables = [f"{variable['name']}={placed(self._value(variable))}" for variable in container.get("env", ())]
-        ended = pods.execute("env", *variables, *container["command"], *map(placed, container["args"]))
-        assert ended.returncode == 0, ended.stdout + ended.stderr
+        for container in pod_spec_of(manifest)[kind]:
+            variables = [f"{variable['name']}={placed(self._value(variable))}" for variable in container.get("env", ())]
+            ended = pods.execute("env", *variables, *container["command"], *map(placed, container["args"]), *more)
+            assert ended.returncode == 0, ended.stdout + ended.stderr
         return ended
 
     def _value(self, variable: Manifest) -> str:

@@ -8,8 +8,10 @@ from contextlib import closing
 import pytest
 
 from kvservice.keyspace.slots import slot_of
+from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import Connection
-from tests.harness.shard_processes import ShardProcesses
+from tests.harness.process import NodeProcess
+from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.harness.tls_nodes import Certificates, tls_options
 
 
@@ -126,3 +128,36 @@ def test_redirections_follow_a_new_leader_of_the_owner(tmp_path):
                 owner.until(lambda: client.say(f"GET {key}") == [expected], "the redirection to the new leader")
         with closing(Client(owner.followers()[0].connect("cluster"))) as client:
             assert client.say(f"SET {key} 1") == ["+OK"], "a follower serves its own shard"
+
+
+@pytest.mark.parametrize("compiled", ["yes", "no"])
+def test_the_port_opens_when_the_cluster_is_prepared_and_again_after_a_restart(tmp_path, compiled):
+    [port] = free_ports(1)
+    node = NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}")
+    node.environment = {} if compiled == "yes" else {"REDAN_COMPILED": "no"}
+    with node:
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", port))
+        prepare(node)
+        assert cluster_port_client(node).set("key", "value")
+        assert node.stop() == 0
+        assert "cluster" in node.start().addresses
+        assert cluster_port_client(node).get("key") == b"value"
+
+
+def test_a_port_that_was_taken_meanwhile_does_not_stop_the_node(tmp_path):
+    [port] = free_ports(1)
+    with (
+        NodeProcess(tmp_path, "--cluster-addr", f"127.0.0.1:{port}") as node,
+        socket.create_server(("127.0.0.1", port)),
+    ):
+        prepare(node)
+        node.wait_for_events("listen_failed")
+        assert node.client().set("key", "value")
+        assert node.stop() == 0
+
+
+def prepare(node):
+    node.wait_for_events("feature_level_reached")
+    code, said = node.redan("ctl", "shard", "prepare", "--endpoint", "{}:{}".format(*node.addresses["grpc"]))
+    assert code == 0, said

@@ -32,7 +32,7 @@ def refusal(cluster, *arguments):
 def test_a_cluster_grows_and_shrinks_as_the_dry_run_says_and_keeps_a_large_slot_in_place(tmp_path):
     assert slot_of(LARGE.encode()) >= SLOTS // 2, "an even goal takes the last slots"
     with ShardProcesses(tmp_path) as cluster:
-        with cluster_port_client(cluster.nodes()[0]) as client:
+        with cluster.nodes()[0].client() as client:
             client.mset({**dict.fromkeys(KEYS, "v"), LARGE: b"x" * (5 << 20)})
         assert "not prepared" in cluster.shard_ctl("list")
         assert "no slot moves" in cluster.shard_ctl("rebalance", "--shards", "1")

@@ -41,11 +41,17 @@ def to_add(listed: dict[str, Any], count: int) -> list[int]:
     return sorted(set(range(count)) - active)
 
 
+def options_for(number: int, name: str, options: Sequence[str]) -> list[str]:
+    """Return the options of `redan ctl` for another shard, given those for shard 0, whose StatefulSet is `name`."""
+    return [option.replace(f"--endpoint={name}-", f"--endpoint={name}-s{number}-") for option in options]
+
+
 def main() -> None:
     """Exit with code 0 once the step is done."""
     parser = argparse.ArgumentParser(description="Put the shards of a release to use.", allow_abbrev=False)
     parser.add_argument("step", choices=("prepare", "rebalance"))
     parser.add_argument("--shards", type=int, required=True, help="number of shards of the release")
+    parser.add_argument("--name", required=True, help="name of the StatefulSet of shard 0")
     arguments, for_ctl = parser.parse_known_args()
     deadline = time.monotonic() + START_SECONDS_MAX
     if arguments.step == "prepare":
@@ -53,7 +59,11 @@ def main() -> None:
         return
     while not (listed := json.loads(insist(["list", "--output=json", *for_ctl], deadline)))["shards"]:
         time.sleep(POLL_SECONDS)  # for the job that prepares
-    if to_add(listed, arguments.shards):
+    if added := to_add(listed, arguments.shards):
+        # The plan may still have a retired shard of that number, whose volumes are gone. A new one answers only once it
+        # has taken that shard's place.
+        for number in added:
+            insist(["list", *options_for(number, arguments.name, for_ctl)], deadline)
         command = ["redan", "ctl", "shard", "rebalance", f"--shards={arguments.shards}", *for_ctl]
         sys.exit(subprocess.run(command, check=False).returncode)
 

@@ -4,7 +4,8 @@ Guarantees: nothing is changed unless all of these hold; otherwise the exit code
     - this image accepts the new settings, and the nodes accept the new credentials;
     - if pods go, a leader answers, and enough of the pods that stay are ready voters;
     - replacing the pods one at a time keeps a majority that exists now;
-    - for more shards, the cluster is prepared; for fewer, each that goes is retired, or its removal is confirmed.
+    - for more shards, the cluster is prepared, and no pod is from a chart without shards;
+    - for fewer shards, each that goes is retired, or its removal is confirmed.
     Then the shards that go are drained. In each that stays, the nodes of the pods that go are removed, one at a time,
     and every pod that stays or comes is made a member.
     The steps follow from the members and the new number of pods alone, so the next run completes or undoes a run that
@@ -27,6 +28,8 @@ from typing import Any
 REFUSAL = Path("/run/check/refusal")  # written by check_credentials.py
 PEER_PORT = 7401
 PODS_MAX = 7
+CLUSTER_PORTS = {7400: 6390, 7443: 6391}  # by the gRPC port: without and with TLS
+CONNECT_SECONDS = 10
 DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
 COMMAND_SECONDS_MAX = 120
 POLL_SECONDS = 0.5
@@ -191,26 +194,38 @@ class Cluster:
         return f"redan ctl {' '.join(words)} failed: {done.stderr.strip()}" if done.returncode else ""
 
 
-def shards_refusal(states: dict[int, str] | None, before: int | None, after: int, confirmed: Collection[int]) -> str:
+def shards_refusal(states: dict[int, str] | None, before: int, after: int, confirmed: Collection[int]) -> str:
     """Return why the number of shards must not change; "" if it may.
 
-    `states` has the state of each shard in the plan, or is None if shard 0 has no leader. `before` is None if the
-    installed chart is one without shards.
+    `states` has the state of each shard in the plan, or is None if shard 0 has no leader.
     """
-    keep = f"Keep shards={before or 1} (helm upgrade --reuse-values)"
+    keep = f"Keep shards={before} (helm upgrade --reuse-values)"
     if states is None:
-        is_same = after == (before or 1)
-        return "" if is_same else f"shards={after} needs a leader of shard 0. {keep} until the cluster works"
-    if after > 1 and before is None:
-        return f"the services would lose the pods of the earlier chart. {keep}, and add shards in an upgrade of its own"
-    if after > (before or 1) and not states:
+        return f"shards={after} needs a leader of shard 0. {keep} until the cluster works"
+    if after > before and not states:
         return f"shards={after} needs `redan ctl shard prepare` first: see 'Shards' in the chart's README. {keep}"
-    if unconfirmed := [number for number in in_use(states, after, before or 1) if number not in confirmed]:
+    if unconfirmed := [number for number in in_use(states, after, before) if number not in confirmed]:
         numbers = ",".join(map(str, unconfirmed))
         return (
             f"shards={after} would stop shard {numbers}, which may own slots. {keep}. To move its slots away and stop "
             f"it, add --set 'removeShards={{{numbers}}}'. Before a rollback, run `redan ctl shard remove` yourself"
         )
+    return ""
+
+
+def second_shard_refusal(home: Release, replicas: int, port: int) -> str:
+    """Return why a prepared release with one shard must not get more; "" if it may.
+
+    The services then select by a label that pods of an earlier chart lack. Such pods have no cluster port either.
+    """
+    for pod in map(home.pod, range(replicas)):
+        try:
+            socket.create_connection((f"{pod}.{home.domain}", port), CONNECT_SECONDS).close()
+        except OSError as error:
+            return (
+                f"{pod} does not answer on the cluster port {port} ({error}): it is down, or from an earlier chart. "
+                "Upgrade with shards=1 first, and add shards when all pods have been replaced and are ready"
+            )
     return ""
 
 
@@ -237,9 +252,9 @@ def drain(numbers: Sequence[int], options: Sequence[str]) -> None:
         sys.exit(f"shard {left[0]} is not retired, so its pods stay; see `redan ctl shard list`")
 
 
-def number_in(file: Path) -> int | None:
-    """Return a number of the installed revision; None if it has none."""
-    return int(file.read_text()) if file.exists() else None
+def number_in(file: Path, default: int) -> int:
+    """Return a number of the installed revision."""
+    return int(file.read_text()) if file.exists() else default
 
 
 def members_of(status: dict[str, Any]) -> list[Node]:
@@ -291,14 +306,14 @@ def main() -> None:
     if not arguments.name:
         return
     home = Release(arguments.name, arguments.domain, arguments.replicas)
-    replicas = number_in(arguments.replicas_file) or 0
-    shards = number_in(arguments.replicas_file.with_name("shards"))
+    replicas = number_in(arguments.replicas_file, 0)
+    shards = number_in(arguments.replicas_file.with_name("shards"), 1)
     clusters = {}
-    for release in map(home.shard, range(min(shards or 1, arguments.shards))):
+    for release in map(home.shard, range(min(shards, arguments.shards))):
         # The service has the pods of all shards. Otherwise it is better than their names: DNS would remember that
         # those of pending pods do not exist, which delays their start.
         pods = [f"{release.pod(ordinal)}.{release.domain}" for ordinal in range(replicas)]
-        cluster = clusters[release] = Cluster(pods if (shards or 1) > 1 else [home.domain], arguments.port, for_ctl)
+        cluster = clusters[release] = Cluster(pods if shards > 1 else [home.domain], arguments.port, for_ctl)
         cluster.refresh()
         if not cluster.leader:
             # It is down, which this upgrade may repair, or the new values have other credentials than the nodes.
@@ -308,7 +323,7 @@ def main() -> None:
         if reason:
             sys.exit(reason)
     # Argo CD also runs this before the first install, when there are no replicas.
-    if replicas and arguments.shards != (shards or 1):
+    if replicas and arguments.shards != shards:
         # A follower may not know the newest plan.
         leader = clusters[home].leader
         options = [f"--endpoint={leader}.{home.domain}:{arguments.port}", *for_ctl]
@@ -316,7 +331,9 @@ def main() -> None:
         confirmed = [int(number) for number in arguments.remove_shards.split(",") if number]
         if reason := shards_refusal(states, shards, arguments.shards, confirmed):
             sys.exit(reason)
-        if leaving := in_use(states or {}, arguments.shards, shards or 1):
+        if shards == 1 and (reason := second_shard_refusal(home, replicas, CLUSTER_PORTS[arguments.port])):
+            sys.exit(reason)
+        if leaving := in_use(states or {}, arguments.shards, shards):
             drain(leaving, [*options[:1], *clusters[home].endpoints, *for_ctl])
             for cluster in clusters.values():
                 cluster.refresh()

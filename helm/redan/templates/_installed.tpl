@@ -30,12 +30,3 @@ without it: no pod template and no secret may depend on it. */ -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-
-{{- /* With a second shard the services select by a label that pods of an earlier chart lack, so those must be gone. */ -}}
-{{- define "redan.checkRolledOut" -}}
-{{- $status := (include "redan.installed" . | fromYaml).status | default dict -}}
-{{- $before := include "redan.installedObject" (list . "v1" "ConfigMap" (printf "%s-replicas" (include "redan.fullname" .))) | fromYaml -}}
-{{- if and (ne (get $status "currentRevision") (get $status "updateRevision")) (eq (dig "data" "shards" "1" $before) "1") -}}
-{{- fail "the pods of the last upgrade are still being replaced. Add shards when that has finished" -}}
-{{- end -}}
-{{- end -}}

@@ -9,7 +9,9 @@ metadata:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 data:
   replicas: {{ .Values.replicaCount | quote }}
+  {{- if include "redan.isSharded" . }}
   shards: {{ .Values.shards | quote }}
+  {{- end }}
   {{- with (.Values.recover | default dict).from }}
   {{- if not $.Values.persistence.enabled }}
   {{- fail "recover.from needs persistence.enabled: the data would go with the pod" }}

@@ -32,15 +32,17 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
+    {{- /* Nothing listens on 6390 and 6391 until `redan ctl shard prepare`. Cluster clients are then sent there at once,
+    and no template learns of that moment. */}}
     - ports:
         {{- if $plain }}
         - port: resp
-        - port: cluster
+        - port: 6390
         - port: grpc-client
         {{- end }}
         {{- if $tls }}
         - port: resp-tls
-        - port: cluster-tls
+        - port: 6391
         - port: grpc-tls
         {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}

@@ -1,6 +1,5 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.isSharded" . }}
-{{- include "redan.checkRolledOut" . }}
 apiVersion: v1
 kind: Pod
 {{- include "redan.pod" (list . "task" (print (include "redan.rebalanceHook" .) (include "redan.shardsPod" (list . "rebalance")))) | nindent 0 }}
@@ -40,6 +39,7 @@ spec:
       args:
         - {{ $step }}
         - --shards={{ .Values.shards }}
+        - --name={{ include "redan.fullname" . }}
         {{- include "redan.callerArgs" . | trim | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}

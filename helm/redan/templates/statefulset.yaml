@@ -186,8 +186,6 @@ spec:
         {{- if not .Values.clientTls.only }}
         - name: resp
           containerPort: 6379
-        - name: cluster
-          containerPort: 6390
         - name: grpc-client
           containerPort: 7400
         - name: http-admin
@@ -196,8 +194,6 @@ spec:
         {{- if $clientTls }}
         - name: resp-tls
           containerPort: 6380
-        - name: cluster-tls
-          containerPort: 6391
         - name: grpc-tls
           containerPort: 7443
         - name: https-admin

@@ -14,7 +14,7 @@ metadata:
   {{- include "redan.hookMetadata" (list . "check" "pre-upgrade,pre-rollback") | nindent 2 }}
 spec:
   restartPolicy: Never
-  # Draining a shard takes as long as its data needs.
+  {{- /* Draining a shard takes as long as its data needs. */}}
   activeDeadlineSeconds: {{ empty .Values.removeShards | ternary 300 86400 }}
   # Argo CD runs this hook at the first sync too, when the chart's own account and certificates do not exist yet.
   serviceAccountName: default
@@ -36,8 +36,12 @@ spec:
       args:
         - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
         - --replicas-file=/etc/redan-installed/replicas
+        {{- if include "redan.isSharded" . }}
         - --shards={{ .Values.shards }}
-        - --remove-shards={{ include "redan.removeShards" . }}
+        {{- end }}
+        {{- with include "redan.removeShards" . }}
+        - --remove-shards={{ . }}
+        {{- end }}
         {{- include "redan.releaseArgs" . | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
