@@ -11,10 +11,13 @@ import pytest
 
 from replication.peer_channel import Dialer, PeerOptions
 from replication.peer_greeting import NodeIdentity
+from replication.peer_pems import PeerTls
 from replication.peer_secret import ClusterSecret
 from replication.peer_server import PeerServer
 from replication.peer_servicer import PeerServicer
 from replication.shard_streams import ShardStream, ShardStreams
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.replication.test_peer_aliases import ALIAS, ALIASES, NAME, names  # noqa: F401
 
 each_transport = pytest.mark.parametrize(
     "options", [PeerOptions(), PeerOptions(is_compiled=False)], ids=["default", "grpc.aio"]
@@ -29,23 +32,25 @@ class Inbox(asyncio.Queue):
 
 
 @asynccontextmanager
-async def dialed(options: PeerOptions, secret: str) -> AsyncIterator[tuple[Inbox, Inbox]]:
-    """Yield the two ends of a stream to a node with the secret "right"."""
+async def dialed(
+    options: PeerOptions, secret: str, tls: tuple[PeerTls, PeerTls] | None = None
+) -> AsyncIterator[tuple[Inbox, Inbox]]:
+    """Yield the two ends of a stream to a node with the secret "right". With TLS, only its alias resolves."""
     ours, theirs = Inbox(), Inbox()
 
     def accept(stream: ShardStream) -> Inbox:
         theirs.stream = stream
         return theirs
 
-    streams = ShardStreams(Dialer(options, name="a", secret=ClusterSecret(secret)))
+    streams = ShardStreams(Dialer(options, tls and tls[0], name="a", secret=ClusterSecret(secret), aliases=ALIASES))
     streams.accept = accept
     servicer = PeerServicer(NodeIdentity("b", 1), introduce=Mock(), join=Mock(), secret=ClusterSecret("right"))
     servicer.attach(Mock())
     servicer.serve_link = streams.serve
-    server = PeerServer("127.0.0.1:0", servicer, options)
+    server = PeerServer("127.0.0.1:0", servicer, options, tls=tls and tls[1])
     await server.start()
     try:
-        ours.stream = streams.dial(server.address, ours)
+        ours.stream = streams.dial(server.address.replace("127.0.0.1", NAME) if tls else server.address, ours)
         yield ours, theirs
     finally:
         await streams.stop()
@@ -73,3 +78,22 @@ async def test_a_node_with_another_secret_delivers_nothing(options: PeerOptions)
         ours.stream.send(b"first")
         assert "cluster secret does not match" in await ours.get()
     assert theirs.empty()
+
+
+@each_transport
+@pytest.mark.skipif(OPENSSL is None, reason="needs openssl")
+@pytest.mark.parametrize("signer", ["ours", "foreign"])
+async def test_a_stream_goes_through_an_alias_and_needs_a_certificate_of_the_ca(options, signer, names, tmp_path):  # noqa: F811
+    names[ALIAS] = "127.0.0.1"
+    signers = {name: authority(tmp_path, name) for name in {"ours", signer}}
+    dialer = PeerTls(*certificate(tmp_path, "a", signers[signer])[:2], signers["ours"])
+    acceptor = certificate(tmp_path, "b", signers["ours"], host=f"DNS:{NAME}")
+    async with dialed(options, "right", (dialer, acceptor)) as (ours, theirs):
+        ours.stream.send(b"first")
+        if signer == "ours":
+            assert await theirs.get() == b"first"
+            theirs.stream.send(bytes(3_000_000))
+            assert await ours.get() == bytes(3_000_000)
+        else:
+            assert isinstance(await ours.get(), str)
+            assert theirs.empty()

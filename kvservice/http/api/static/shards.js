@@ -32,6 +32,6 @@ export function drawShards({ shards: all }) {
 
 function state({ state, problem, waiting, outbox_slots: slots, outbox_seconds: seconds }) {
   if (problem) return [state, ", ", h("span.gone", null, problem)];
-  if (waiting) return [state, ", ", h("span.late", null, waiting)];
-  return slots ? `${state}, sending ${counted(slots, "slot")} for ${duration(seconds)}` : state;
+  const doing = slots ? `${state}, sending ${counted(slots, "slot")} for ${duration(seconds)}` : state;
+  return waiting ? [doing, ", ", h("span.late", null, waiting)] : doing;
 }

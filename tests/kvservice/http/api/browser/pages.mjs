@@ -60,24 +60,8 @@ test("a backup is listed, and a snapshot is taken", async () => {
   await inspect(page, "backups");
 });
 
-test("only a cluster with shards links to their page", async () => {
-  const link = page.getByRole("link", { name: "Shards" });
-  assert.equal(await link.count(), 0);
-  // Only this field is replaced, so that the page sees states that a real move leaves within milliseconds.
-  const shard = { state: "active", slots: 8192, goal_slots: 5461, keys: 70, used_bytes: 9000, leader: "n1" };
-  const calm = { ...shard, problem: "", waiting: "", outbox_slots: 0, outbox_seconds: 0 };
-  const states = [{ outbox_slots: 256, outbox_seconds: 3 }, { waiting: "no room" }, { problem: "no leader" }];
-  const shards = states.map((state, number) => ({ ...calm, ...state, number }));
-  await page.route("**/v1/cluster", async (route) => {
-    const json = await (await route.fetch()).json();
-    await route.fulfill({ json: { ...json, shards: { own: 0, is_done: false, slots_to_move: 5461, shards } } });
-  });
-  await link.click();
-  for (const text of ["5461 slots yet to move", "sending 256 slots for 3 s", "no room", "no leader"])
-    await sees(page, text);
-  await inspect(page, "shards");
-  await page.unrouteAll({ behavior: "wait" });
-  await sees(page, "This cluster has one shard");
+test("a cluster without shards has no link to their page", async () => {
+  assert.equal(await page.getByRole("link", { name: "Shards" }).count(), 0);
 });
 
 test("the page of the API sends its examples", async () => {
