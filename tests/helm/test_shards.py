@@ -175,7 +175,9 @@ def test_a_release_goes_to_two_shards_and_back_with_its_hooks(tmp_path):
     password_option = f"--password-file={tmp_path}/secrets/password"
 
     def hook(event, values):
-        return run_hook(pods, event, f"replicaCount=1,{values}", f"--replicas-file={tmp_path}/etc/replicas")
+        return run_hook(
+            pods, event, f"replicaCount=1,{values}", f"--replicas-file={tmp_path}/etc/replicas", "--linger=0"
+        )
 
     def listed():
         return [each["state"] for each in json.loads(ctl(pods, "shard", "list", "-o", "json"))["shards"]]

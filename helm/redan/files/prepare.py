@@ -30,6 +30,7 @@ PEER_PORT = 7401
 PODS_MAX = 7
 CLUSTER_PORTS = {7400: 6390, 7443: 6391}  # by the gRPC port: without and with TLS
 CONNECT_SECONDS = 10
+LINGER_SECONDS = 60  # cluster clients such as Lettuce send to a retired shard until they refresh their map
 DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
 COMMAND_SECONDS_MAX = 120
 POLL_SECONDS = 0.5
@@ -299,6 +300,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, help="gRPC port of the nodes")
     parser.add_argument("--shards", type=int, default=1, help="number of shards afterwards")
     parser.add_argument("--remove-shards", default="", help="shards that may be drained, with commas")
+    parser.add_argument("--linger", type=float, default=LINGER_SECONDS, help="seconds that drained shards stay")
     arguments, for_ctl = parser.parse_known_args()
     if REFUSAL.exists():
         sys.exit(REFUSAL.read_text(encoding="utf-8"))
@@ -335,6 +337,8 @@ def main() -> None:
             sys.exit(reason)
         if leaving := in_use(states or {}, arguments.shards, shards):
             drain(leaving, [*options[:1], *clusters[home].endpoints, *for_ctl])
+            print(f"waiting {arguments.linger:.0f} s for cluster clients to leave the retired shards", flush=True)
+            time.sleep(arguments.linger)
             for cluster in clusters.values():
                 cluster.refresh()
     for release, cluster in clusters.items():
