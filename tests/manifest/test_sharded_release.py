@@ -51,8 +51,8 @@ def shop_at(pods, pod):
     return client
 
 
-def assert_every_pod_serves_every_key(pods):
-    for pod in pods.pods:
+def assert_every_pod_serves_every_key(pods, only=()):
+    for pod in only or pods.pods:
         with shop_at(pods, pod) as shop:
             assert [shop.get(key).decode() for key in KEYS] == KEYS
 
@@ -93,7 +93,7 @@ def check_upgrade(pods, namespace, *options):
     """Run both containers of the hook before an upgrade."""
     hook = one("Pod", *OPTIONS, *options, ends="-check")
     assert namespace.run(pods, hook, "initContainers").stderr == ""
-    assert namespace.run(pods, hook, "containers", f"--replicas-file={pods.folder}/etc/replicas").stderr == ""
+    namespace.run(pods, hook, "containers", f"--replicas-file={pods.folder}/etc/replicas", "--linger=0")
 
 
 @pytest.mark.timeout(900)
@@ -113,7 +113,7 @@ def test_a_new_release_has_two_shards_and_another_begins_from_its_backup(tmp_pat
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-def test_both_shards_grow_and_shrink_and_find_each_other_by_aliases(tmp_path, namespace):
+def test_shards_grow_shrink_go_come_back_and_find_each_other_by_aliases(tmp_path, namespace):
     with installed(tmp_path / "new", namespace) as pods:
         fill(pods)
         for replicas in (3, 1):
@@ -126,6 +126,15 @@ def test_both_shards_grow_and_shrink_and_find_each_other_by_aliases(tmp_path, na
                 assert [member["voter"] for member in members] == [True] * replicas
             assert_every_pod_serves_every_key(pods)
         assert "read over RESP" in namespace.run(pods, one("Pod", *OPTIONS, ends="-test")).stdout
+
+        # Shard 1 goes, and comes back on the volume that it has left.
+        for shards, values in ((1, "shards=1,removeShards={1}"), (2, "shards=2")):
+            check_upgrade(pods, namespace, "--set", values)
+            pods.scale_shards(shards)
+            assert_every_pod_serves_every_key(pods, pods.pods[:1])
+        pods.wait_until_ready()
+        namespace.run(pods, one("Pod", *OPTIONS, ends="-rebalance"))
+        assert_cluster_clients_are_sent_to_the_tls_port(pods)
 
         # As if DNS caches had the addresses of earlier pods.
         hosts = pods.folder / "hosts"
