@@ -7,13 +7,15 @@ Leaves to the caller: sending the pages.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
+from kvservice.errors import CrossSlot
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.commands import bytes_of, check_database, check_key, succeeded
 from kvservice.grpc.page_tokens import new_token, place_in
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
+from kvservice.protocol.reply import Reply
 from redan.kv.v1 import kv_pb2
 
 PAGE_SIZE_DEFAULT: Final = 1000
@@ -34,6 +36,7 @@ class ScanQuery(NamedTuple):
     page_size: int
     with_values: bool
     cursor: int
+    has_shards: bool
 
 
 class Page(NamedTuple):
@@ -48,7 +51,8 @@ def scan_query_of(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, backen
     database = check_database(request.database, backend.config)
     match = check_key(request.match, "match", backend.config)
     cursor = cursor_in(backend, request.page_token, _asked(database, match))
-    return ScanQuery(database, match, page_size_of(request.page_size), request.with_values, cursor)
+    has_shards = backend.replica.machine.shards.plan is not None
+    return ScanQuery(database, match, page_size_of(request.page_size), request.with_values, cursor, has_shards)
 
 
 def page_size_of(asked: int) -> int:
@@ -88,9 +92,7 @@ async def read_page(session: ApiSession, query: ScanQuery) -> Page:
         cursor, keys = await _scan(session, query, max(1, size))
     if not query.with_values or not keys:
         return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor)
-    [reply] = await session.run([[b"MGET", *keys]])
-    values = succeeded(reply)
-    assert isinstance(values, list)
+    values = await _values_of(session, keys, by_key=query.has_shards)
     entries: list[kv_pb2.ScanEntry] = []
     total = 0
     for key, item in zip(keys, values, strict=True):
@@ -102,6 +104,16 @@ async def read_page(session: ApiSession, query: ScanQuery) -> Page:
         else:
             entries.append(kv_pb2.ScanEntry(key=key, value=value))
     return Page(entries, cursor)
+
+
+async def _values_of(session: ApiSession, keys: list[bytes], *, by_key: bool) -> list[Reply]:
+    """Read strings in one command, or in one for each key, since with shards a command's keys must share a slot."""
+    replies = await session.run([[b"MGET", key] for key in keys] if by_key else [[b"MGET", *keys]])
+    try:
+        return [value for reply in replies for value in cast("list[Reply]", succeeded(reply))]
+    except CrossSlot:
+        # The cluster has been prepared for shards meanwhile.
+        return await _values_of(session, keys, by_key=True)
 
 
 async def _scan(session: ApiSession, query: ScanQuery, count: int) -> tuple[int, list[bytes]]:
