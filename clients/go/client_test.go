@@ -158,8 +158,12 @@ func clientOf(t *testing.T, addresses []string, options ...redan.Option) *redan.
 }
 
 func refusal(code codes.Code, reason, outcome string) error {
+	return refusalWith(code, reason, map[string]string{"outcome": outcome})
+}
+
+func refusalWith(code codes.Code, reason string, metadata map[string]string) error {
 	said, err := status.New(code, "because of "+reason).WithDetails(
-		&errdetails.ErrorInfo{Reason: reason, Domain: "redan", Metadata: map[string]string{"outcome": outcome}})
+		&errdetails.ErrorInfo{Reason: reason, Domain: "redan", Metadata: metadata})
 	if err != nil {
 		panic(err)
 	}

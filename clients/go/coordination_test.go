@@ -76,6 +76,18 @@ func told(t *testing.T, watch *redan.Watch, count int) []uint64 {
 	return indexes
 }
 
+func TestAWatchGoesToTheShardThatOwnsItsKeys(t *testing.T) {
+	one, cutOff, owner := serve(t), serve(t), serve(t)
+	metadata := map[string]string{"outcome": "not_applied", "nodes": cutOff.address + "," + owner.address}
+	one.watched = telling(refusalWith(codes.FailedPrecondition, "WRONG_SHARD", metadata))
+	cutOff.watched = telling(refusal(codes.Unavailable, "SHARD_UNREACHABLE", "not_applied"))
+	owner.watched = telling(nil, changes(3))
+	watch, err := clientOf(t, []string{one.address}).Watch(t.Context(), redan.Key("k"), redan.WatchOptions{})
+	check(t, err)
+	defer watch.Close()
+	same(t, told(t, watch, 1), []uint64{3})
+}
+
 func TestAWatchGoesOnAtAnotherNodeWhereItWas(t *testing.T) {
 	one, other := serve(t), serve(t)
 	one.watched = telling(connection, changes(), changes(3, 4))

@@ -77,7 +77,7 @@ func ofRead(err *Error) *Error {
 // isNodeAtFault tells whether another node should be asked next.
 func isNodeAtFault(err *Error) bool {
 	switch err.Reason {
-	case "NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER":
+	case "NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE":
 		return true
 	case "":
 		return lostCall(err.Code)

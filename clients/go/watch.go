@@ -3,6 +3,7 @@ package redan
 import (
 	"context"
 	"iter"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -76,6 +77,7 @@ type Watch struct {
 
 	compacted *Error          // what a node said that does not keep the next change; another one may
 	asked     map[string]bool // who was asked for it since then
+	owners    []string        // the nodes of the shard that owns the keys, which a node of another shard has named
 }
 
 // Watch begins to watch keys. Whoever reads keys after it returns, and applies the changes to them, has them as they are. The
@@ -177,6 +179,9 @@ func (w *Watch) receive() error {
 			w.asked[w.address] = true
 			continue
 		}
+		if nodes := failure.Metadata["nodes"]; failure.Reason == "WRONG_SHARD" && nodes != "" {
+			w.owners = strings.Split(nodes, ",")
+		}
 		if attempts == nil {
 			attempts = readAttempts(&w.client.options, time.Now())
 		}
@@ -224,6 +229,11 @@ func (w *Watch) next(wasOpen bool) *Error {
 
 // choose returns whom to ask: the leader, but if changes are missing there, each other node once.
 func (w *Watch) choose(attempts *attempts) (string, error) {
+	if len(w.owners) > 0 {
+		address := w.owners[0]
+		w.owners = w.owners[1:]
+		return address, nil
+	}
 	if w.compacted == nil {
 		return w.client.find(w.ctx, attempts), nil
 	}

@@ -12,6 +12,9 @@ fewer, longer responses, and the node has time for other work. Clients that are 
 far as it can; with small interleaved reads, none would catch up while keys change quickly. A client whose position is
 older than the history gets COMPACTED, and so does one whose slot has moved since the position at which it began.
 
+Each shard has its own log, so the indexes that clients see have the shard's number in their high bits. A position of
+one shard is thus never taken for a position of another, which would skip changes.
+
 Guarantees: each change is delivered once, in log order, provided the client resumes from ``next`` of its last response.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
 Reference: state_machine/tables/history; etcd's Watch, with log indexes in place of revisions.
@@ -61,6 +64,8 @@ NAME_BYTES: Final = 16
 """The length of the random request id that identifies such an entry."""
 PROGRESS_MS: Final = range(100, 3_600_001)
 PROGRESS_SECONDS: Final = 10.0
+INDEX_BITS: Final = 48
+"""The bits of an index below the shard's number. With 32 shards, every index still fits into a JSON number."""
 
 
 class Compacted(RequestError):  # noqa: N818 - named like the other errors
@@ -69,8 +74,8 @@ class Compacted(RequestError):  # noqa: N818 - named like the other errors
     grpc_status = "OUT_OF_RANGE"
     reason = "COMPACTED"
 
-    def __init__(self, first_index: int) -> None:
-        super().__init__(f"this node has all changes from entry {first_index} on, and not all before it")
+    def __init__(self, first_index: int, text: str = "") -> None:
+        super().__init__(text or f"this node has all changes from entry {first_index} on, and not all before it")
         self.metadata = {"first_index": str(first_index)}
 
 
@@ -91,7 +96,8 @@ class ChangeFeedService:
         self._history = self._machine.notifications.history
         self._history.bytes_max = backend.config.watch_history_bytes
         self._history.on_restart = self._changed
-        self._feeds = Feeds()
+        self._index_base = backend.config.shard << INDEX_BITS
+        self._feeds = Feeds(self._index_base)
         self._callers: dict[Watcher, ApiSession] = {}
         self._distributed: Position = (0, 0)
         """Changes before this position have been distributed to the feeds."""
@@ -128,7 +134,7 @@ class ChangeFeedService:
                 session.on_killed = task.cancel
                 self._check_rights(session, scope)
                 await self._enable_history(session)
-                start = (request.start.index, request.start.place) if request.HasField("start") else self._now
+                start = self._start_of(request, scope, session)
                 if start > self._now:
                     # The client may be resuming from a node that was ahead of this one.
                     await self._reach(session, start)
@@ -138,7 +144,7 @@ class ChangeFeedService:
                     # Check again, because permissions may have changed during the waits above.
                     self._check_rights(session, scope)
                     self._check_not_moved(scope, start)
-                    self._check_slot(scope)
+                    self._check_slot(scope, session, is_resuming=request.HasField("start"))
                     self._check(watcher)
                     watcher.is_live = not self._history.since(start, 1)
                     # An empty first response tells the client that the feed is established, and at which position.
@@ -175,17 +181,38 @@ class ChangeFeedService:
                 return Scope(database, *check_range(request.range, config))
         raise InvalidField("keys", "has to be a key, a prefix or a range")
 
-    def _check_slot(self, scope: Scope) -> None:
+    def _start_of(self, request: kv_pb2.WatchRequest, scope: Scope, session: ApiSession) -> Position:
+        """Return where in this shard's log a feed begins. Raise Moved or Compacted for a position of another shard."""
+        if not request.HasField("start"):
+            return self._now
+        index = request.start.index - self._index_base
+        if index >> INDEX_BITS and self._machine.shards.owned is not None:
+            self._check_slot(scope, session, is_resuming=False)
+            raise self._slot_has_moved(self._machine.index)
+        return index, request.start.place
+
+    def _check_slot(self, scope: Scope, session: ApiSession, *, is_resuming: bool) -> None:
         """With shards, raise unless the keys are in one slot that this shard owns. A feed is never relayed."""
         owned = self._machine.shards.owned
         if owned is None:
             return
         slot = slot_of(of_range([b"", scope.first, scope.end or b""])[0])
-        if not owned[slot]:
-            shard_map = self._backend.replica.this_node.shard_map
-            report = shard_map.report_of(owner := shard_map.owner_of(slot))
-            addresses = ", ".join(member.grpc_address for member in report.members) if report else "unknown"
-            raise Moved(f"{slot} is a slot of shard {owner}, and Watch is not relayed; its nodes are: {addresses}")
+        if owned[slot]:
+            return
+        if is_resuming:
+            raise self._slot_has_moved(self._machine.index)
+        shard_map = self._backend.replica.this_node.shard_map
+        report = shard_map.report_of(owner := shard_map.owner_of(slot))
+        # The leader comes first, because a follower may not know yet that its shard has the slot.
+        members = sorted(report.members, key=lambda member: member.name != report.leader) if report else []
+        nodes = ",".join(filter(None, [it.grpc_tls_address if session.is_tls else it.grpc_address for it in members]))
+        error = Moved(f"{slot} is a slot of shard {owner}, and Watch is not relayed; ask {nodes or 'one of its nodes'}")
+        error.metadata = {"nodes": nodes} if nodes else {}
+        raise error
+
+    def _slot_has_moved(self, index: int) -> Compacted:
+        text = "the slot of these keys has moved to another shard; watch again from now, and then read the keys"
+        return Compacted(self._index_base + index + 1, text)
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
         """Raise if the caller may not read the whole key range, or if this node has diverged."""
@@ -227,7 +254,7 @@ class ChangeFeedService:
     def _check_not_moved(self, scope: Scope, start: Position) -> None:
         """Raise Compacted if some changes since a position may be in the log of another shard."""
         if self._moved and start[0] <= (index := self._moved.get(_slot_of(scope), -1)):
-            raise Compacted(index + 1)
+            raise self._slot_has_moved(index)
 
     async def _enable_history(self, session: ApiSession) -> None:
         """Make every node record changes from now on, unless they already do."""
@@ -263,7 +290,7 @@ class ChangeFeedService:
     def _check(self, watcher: Watcher) -> None:
         """Raise Compacted if the history no longer reaches back to the client's position."""
         if watcher.next < self._history.first:
-            raise Compacted(self._history.first_index)
+            raise Compacted(self._index_base + self._history.first_index)
 
     async def _next(self, watcher: Watcher, pause_seconds: float) -> FeedResponse:
         """Return the next response; an empty one after ``pause_seconds`` without changes or on a lost permission."""
@@ -312,7 +339,7 @@ class ChangeFeedService:
         changes = self._history.since(watcher.next, CHANGES_TOGETHER)
         if matching := watcher.feed.scope.among(changes):
             draft = Draft(watcher.next)
-            matching = draft.fill(matching, with_previous=watcher.feed.with_previous)
+            matching = draft.fill(matching, watcher.feed)
             if not matching:
                 # Every matching change fitted, so the response also covers the changes that did not match.
                 draft.end = changes[-1].behind
@@ -357,7 +384,7 @@ class ChangeFeedService:
             self._distributed = self._now
         changes, rest = self._history.among(self._distributed, CHANGES_TOGETHER, self._feeds.scopes)
         for feed, matching in self._feeds.concerned(changes).items():
-            add_to(self._drafts.setdefault(feed, []), matching, with_previous=feed.with_previous)
+            add_to(self._drafts.setdefault(feed, []), matching, feed)
         self._distributed = self._now if rest is None else rest
         if self._feeds and rest is not None:
             self._loop.call_soon(self._distribute)
@@ -408,7 +435,7 @@ class ChangeFeedService:
         changes = watcher.feed.scope.among(self._history.between(watcher.next, packet.end))
         if changes:
             draft = Draft(watcher.next)
-            rest = draft.fill(changes, with_previous=watcher.feed.with_previous)
+            rest = draft.fill(changes, watcher.feed)
             assert not rest, "a part of a response fits into one"
             draft.end = packet.end
             watcher.give(self._packet(draft))
@@ -424,7 +451,7 @@ class ChangeFeedService:
 
     def _packet(self, draft: Draft) -> FeedResponse:
         """Return a response with the changes of a draft."""
-        place = kv_pb2.WatchPosition(index=draft.end[0], place=draft.end[1])
+        place = kv_pb2.WatchPosition(index=self._index_base + draft.end[0], place=draft.end[1])
         head = kv_pb2.WatchResponse(header=self._backend.header(), next=place).SerializeToString()
         return FeedResponse(b"".join([head, *draft.pieces]), draft.start, draft.end)
 

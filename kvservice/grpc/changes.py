@@ -1,6 +1,7 @@
 """Encodes change-feed events for the gRPC Watch call.
 
 The output is the repeated field `changes` of a WatchResponse, so several outputs can be concatenated.
+``index_base`` is added to each log index; it names the shard (grpc/change_feed).
 
 Reference: redan/kv/v1/kv.proto, KeyChange.
 """
@@ -16,21 +17,24 @@ from persistence.compiled import load
 from redan.kv.v1 import kv_pb2
 
 
-def encoded_in_python(changes: list[Change], with_previous: bool, enough_bytes: int) -> tuple[bytes, int]:
+def encoded_in_python(
+    changes: list[Change], with_previous: bool, index_base: int, enough_bytes: int
+) -> tuple[bytes, int]:
     """Encode changes until the output reaches ``enough_bytes``; return the bytes and the number of changes encoded."""
     pieces: list[bytes] = []
     for change in changes:
-        pieces.append(kv_pb2.WatchResponse(changes=[_message_of(change, with_previous)]).SerializeToString())
+        message = _message_of(change, with_previous, index_base)
+        pieces.append(kv_pb2.WatchResponse(changes=[message]).SerializeToString())
         enough_bytes -= len(pieces[-1])
         if enough_bytes <= 0:
             break
     return b"".join(pieces), len(pieces)
 
 
-def _message_of(change: Change, with_previous: bool) -> kv_pb2.KeyChange:
+def _message_of(change: Change, with_previous: bool, index_base: int) -> kv_pb2.KeyChange:
     index, place = change.position
     message = kv_pb2.KeyChange(
-        index=index, place=place, kind=_kind_of(change), event=change.name.decode(), key=change.key,
+        index=index_base + index, place=place, kind=_kind_of(change), event=change.name.decode(), key=change.key,
         type=_type_of(change.now), value=_text_of(change.now),
     )  # fmt: skip
     if with_previous:
@@ -59,7 +63,7 @@ def _text_of(value: Seen) -> bytes | None:
 
 
 _compiled: Final[Any] = load("kvservice.grpc.changes_compiled")
-encoded: Final[Callable[[list[Change], bool, int], tuple[bytes, int]]] = (
+encoded: Final[Callable[[list[Change], bool, int, int], tuple[bytes, int]]] = (
     _compiled.encoded if _compiled else encoded_in_python
 )
 CHANGES_TOGETHER: Final = 2000 if _compiled else 200

@@ -59,9 +59,9 @@ cdef int _put_held(Out *out, int type_field, int value_field, object held) excep
     return 0
 
 
-cdef int _put_fields(Out *out, tuple change, bint with_previous) except -1:
+cdef int _put_fields(Out *out, tuple change, bint with_previous, uint64_t index_base) except -1:
     position, _, kind, name, key, now, before = change
-    _put_number(out, INDEX, (<tuple>position)[0])
+    _put_number(out, INDEX, index_base + <uint64_t>(<tuple>position)[0])
     _put_number(out, PLACE, (<tuple>position)[1])
     if PyBytes_GET_SIZE(kind):
         _put_number(out, KIND, REMOVED if now is None else STORED)
@@ -76,28 +76,28 @@ cdef int _put_fields(Out *out, tuple change, bint with_previous) except -1:
     return 0
 
 
-cdef int _put_change(Out *out, tuple change, bint with_previous) except -1:
+cdef int _put_change(Out *out, tuple change, bint with_previous, uint64_t index_base) except -1:
     cdef Out fields = Out(NULL, 0)
-    _put_fields(&fields, change, with_previous)
+    _put_fields(&fields, change, with_previous, index_base)
     _put_varint(out, CHANGES << 3 | WITH_LENGTH)
     _put_varint(out, fields.size)
     if out.content == NULL:
         out.size += fields.size
         return 0
-    return _put_fields(out, change, with_previous)
+    return _put_fields(out, change, with_previous, index_base)
 
 
-def encoded(list changes, bint with_previous, Py_ssize_t enough_bytes):
+def encoded(list changes, bint with_previous, uint64_t index_base, Py_ssize_t enough_bytes):
     """Encode changes until the output reaches ``enough_bytes``; return the bytes and the number of changes encoded."""
     cdef Out out = Out(NULL, 0)
     cdef Py_ssize_t at, count = 0
     for change in changes:
-        _put_change(&out, <tuple>change, with_previous)
+        _put_change(&out, <tuple>change, with_previous, index_base)
         count += 1
         if out.size >= enough_bytes:
             break
     made = PyBytes_FromStringAndSize(NULL, out.size)
     out = Out(<uint8_t *>PyBytes_AS_STRING(made), 0)
     for at in range(count):
-        _put_change(&out, <tuple>changes[at], with_previous)
+        _put_change(&out, <tuple>changes[at], with_previous, index_base)
     return made, count

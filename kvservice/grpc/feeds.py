@@ -81,21 +81,21 @@ class Draft:
         self.pieces: list[bytes] = []
         self.size_bytes = 0
 
-    def fill(self, changes: list[Change], *, with_previous: bool) -> list[Change]:
+    def fill(self, changes: list[Change], feed: Feed) -> list[Change]:
         """Encode at least one change, and more until the response is full; return the remaining changes."""
-        piece, count = encoded(changes, with_previous, RESPONSE_BYTES - self.size_bytes)
+        piece, count = encoded(changes, feed.with_previous, feed.index_base, RESPONSE_BYTES - self.size_bytes)
         self.pieces.append(piece)
         self.size_bytes += len(piece)
         self.end = changes[count - 1].behind
         return changes[count:]
 
 
-def add_to(drafts: list[Draft], changes: list[Change], *, with_previous: bool) -> None:
+def add_to(drafts: list[Draft], changes: list[Change], feed: Feed) -> None:
     """Append changes to the last draft, starting a new one whenever it is full."""
     while changes:
         if not drafts or drafts[-1].size_bytes >= RESPONSE_BYTES:
             drafts.append(Draft(changes[0].position))
-        changes = drafts[-1].fill(changes, with_previous=with_previous)
+        changes = drafts[-1].fill(changes, feed)
 
 
 class Watcher:
@@ -143,10 +143,11 @@ class Watcher:
 class Feed:
     """The clients that watch the same keys with the same options."""
 
-    __slots__ = ("scope", "watchers", "with_previous")
+    __slots__ = ("index_base", "scope", "watchers", "with_previous")
 
-    def __init__(self, scope: Scope, with_previous: bool) -> None:
+    def __init__(self, scope: Scope, with_previous: bool, index_base: int) -> None:
         self.scope = scope
+        self.index_base = index_base
         self.with_previous = with_previous
         self.watchers: dict[Watcher, None] = {}
 
@@ -154,7 +155,8 @@ class Feed:
 class Feeds:
     """All feeds of a node."""
 
-    def __init__(self) -> None:
+    def __init__(self, index_base: int = 0) -> None:
+        self._index_base = index_base
         self._all: dict[tuple[Scope, bool], Feed] = {}
         self._by_length: dict[int | None, dict[tuple[int, bytes], list[Feed]]] = {}
         """Feeds by prefix length, then by database and prefix. Single-key feeds are under the length None."""
@@ -175,7 +177,7 @@ class Feeds:
         """Add a client to the feed for a key range, creating the feed if necessary."""
         feed = self._all.get((scope, with_previous))
         if feed is None:
-            feed = self._all[scope, with_previous] = Feed(scope, with_previous)
+            feed = self._all[scope, with_previous] = Feed(scope, with_previous, self._index_base)
             self._enter(feed)
         watcher = Watcher(feed, start)
         feed.watchers[watcher] = None

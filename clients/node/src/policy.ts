@@ -8,7 +8,16 @@ import { NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 /** How a call ends, without details, when the node or the way to it breaks. */
 const LOST_CALL = new Set(['UNAVAILABLE', 'DEADLINE_EXCEEDED', 'CANCELLED', 'INTERNAL', 'UNKNOWN']);
 /** Reasons for which another node is asked next. */
-const NODE_AT_FAULT = new Set(['NO_LEADER', 'LOADING', 'SHUTTING_DOWN', 'SESSION_ENDED', 'NOT_LEADER']);
+const NODE_AT_FAULT = new Set([
+  'NO_LEADER',
+  'LOADING',
+  'SHUTTING_DOWN',
+  'SESSION_ENDED',
+  'NOT_LEADER',
+  'REMOVED',
+  'DIVERGED',
+  'SHARD_UNREACHABLE',
+]);
 /** What does not pass by itself. With the last two the write was done, and a repetition gets the same error. */
 const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT', 'SCRIPT_FAILED_AFTER_WRITES']);
 

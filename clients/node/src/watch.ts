@@ -67,6 +67,8 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
   #compacted: CompactedError | undefined;
   /** Who was asked for it since then. */
   readonly #asked = new Set<string>();
+  /** The nodes of the shard that owns the keys, which a node of another shard has named. */
+  #owners: string[] = [];
   #begun: Promise<void> | undefined;
   /** Settles when all that was asked for is told: one change is sought at a time. */
   #last: Promise<unknown> = Promise.resolve();
@@ -169,6 +171,9 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
           if (error === this.#compacted) throw error;
           this.#compacted = error;
         }
+        if (error.reason === 'WRONG_SHARD' && this.#compacted === undefined) {
+          this.#owners = error.metadata['nodes']?.split(',') ?? [];
+        }
         attempts ??= this.#connections.attempts(true);
         if (this.#compacted === undefined) await this.#connections.pause(attempts, address, error, true);
         else this.#asked.add(address);
@@ -178,6 +183,8 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
 
   /** Return whom to ask: the leader, but if changes are missing there, each other one once. */
   async #choose(attempts: Attempts): Promise<string> {
+    const owner = this.#owners.shift();
+    if (owner !== undefined) return owner;
     if (this.#compacted === undefined) return this.#connections.find(attempts);
     const other = this.#connections.candidates().find((address) => !this.#asked.has(address));
     if (other === undefined) throw this.#compacted;

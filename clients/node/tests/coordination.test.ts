@@ -122,6 +122,16 @@ for (const [name, end] of Object.entries({ 'a refusal': noLeader, 'a lost connec
   });
 }
 
+test('a watch goes to the shard that owns its keys', async () => {
+  const [node, cutOff, owner] = [await serve(), await serve(), await serve()] as [Node, Node, Node];
+  const nodes = `${cutOff.address},${owner.address}`;
+  node.answers = [[refusal(status.FAILED_PRECONDITION, 'WRONG_SHARD', 'not_applied', { nodes })]];
+  cutOff.answers = [[refusal(status.UNAVAILABLE, 'SHARD_UNREACHABLE', 'not_applied')]];
+  owner.answers = [[told(5), told(6, 1)]];
+  await using client = new Client(node.address, QUICK);
+  assert.deepEqual(await values(client, 1), ['1']);
+});
+
 test('changes that one node lacks are asked of the others', async () => {
   const [node, other] = [await serve(), await serve()] as [Node, Node];
   node.answers = [[told(5), told(6, 1), connectionLost], [compacted]];

@@ -13,10 +13,10 @@ export interface Refusal {
   metadata: Metadata;
 }
 
-export function refusal(code: status, reason = '', outcome = ''): Refusal {
+export function refusal(code: status, reason = '', outcome = '', more: Record<string, string> = {}): Refusal {
   const metadata = new Metadata();
   if (reason !== '') {
-    const value = errorInfoType.serialize({ reason, domain: 'redan', metadata: { outcome, prefix: 'ERR' } });
+    const value = errorInfoType.serialize({ reason, domain: 'redan', metadata: { outcome, prefix: 'ERR', ...more } });
     const details = [{ typeUrl: 'type.googleapis.com/google.rpc.ErrorInfo', value }];
     metadata.set('grpc-status-details-bin', statusType.serialize({ code, message: reason, details }));
   }

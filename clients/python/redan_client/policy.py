@@ -20,7 +20,9 @@ LASTING: Final = frozenset(("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AF
 """What does not pass by itself. With the last two the write was done, and a repetition gets the same error."""
 LOST_CALL: Final = frozenset(("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"))
 """How a call ends, without details, when the node or the way to it breaks."""
-NODE_AT_FAULT: Final = frozenset(("NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER"))
+NODE_AT_FAULT: Final = frozenset(
+    ("NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE")
+)
 """Reasons for which another node is asked next."""
 FIRST_ANSWER: Final = frozenset(("WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"))
 """What only the command itself answers, when it runs. The cluster remembers it for the request id: so the first attempt

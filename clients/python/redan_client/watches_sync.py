@@ -50,6 +50,8 @@ class Watch:
         """What a node said that does not keep the next change; another one may."""
         self._asked: set[str] = set()
         """Who was asked for it since then."""
+        self._owners: list[str] = []
+        """The nodes of the shard that owns the keys, which a node of another shard has named."""
         self._is_closed = False
 
     def __enter__(self) -> Self:
@@ -125,6 +127,8 @@ class Watch:
 
     def _choose(self, attempts: Attempts) -> str:
         """Return whom to ask: the leader, but if changes are missing there, each other one once."""
+        if self._owners:
+            return self._owners.pop(0)
         if self._compacted is not None:
             for address in self._client._routes.candidates(monotonic()):
                 if address not in self._asked:
@@ -157,6 +161,8 @@ class Watch:
         if isinstance(error, CompactedError):
             self._compacted = error
         if self._compacted is None:
+            if error.reason == "WRONG_SHARD" and "nodes" in error.metadata:
+                self._owners = error.metadata["nodes"].split(",")
             self._client._pause(attempts, address, error, runs_once=True)
         else:
             self._asked.add(address)

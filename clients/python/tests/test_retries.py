@@ -230,9 +230,10 @@ def test_a_new_term_makes_the_client_look_for_the_leader_again(node: Node) -> No
             assert client.increment("n") == 7
 
 
-def test_a_node_that_fails_is_left_for_another_one(node: Node) -> None:
+@pytest.mark.parametrize("reason", ["SHUTTING_DOWN", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE"])
+def test_a_node_that_fails_is_left_for_another_one(node: Node, reason: str) -> None:
     with stand_in() as other:
-        node.answers = [not_applied("SHUTTING_DOWN")]
+        node.answers = [not_applied(reason)]
         # The other one does not know yet that the leader has gone, and takes the write itself.
         other.status = lambda: leading("n1", n2=other.address, n1=node.address)
         other.answers = [SUM]

@@ -18,7 +18,16 @@ use crate::{
 };
 
 /// Another node is asked next for these reasons.
-const NODE_AT_FAULT: [&str; 5] = ["NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER"];
+const NODE_AT_FAULT: [&str; 8] = [
+    "NO_LEADER",
+    "LOADING",
+    "SHUTTING_DOWN",
+    "SESSION_ENDED",
+    "NOT_LEADER",
+    "REMOVED",
+    "DIVERGED",
+    "SHARD_UNREACHABLE",
+];
 /// These do not pass by themselves. With the last two the write was done, and a repetition gets the same error.
 const LASTING: [&str; 3] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"];
 /// Only the command itself answers these, when it runs. The cluster remembers the answer for the request id: so the first

@@ -3,7 +3,7 @@
 //! A watch that lost its node goes on at another one where it was: no change is missing and none comes twice.
 
 use std::{
-    collections::HashSet,
+    collections::{HashSet, VecDeque},
     fmt,
     future::{Future, IntoFuture},
     pin::Pin,
@@ -168,11 +168,14 @@ struct Receiver {
     compacted: Option<Error>,
     /// Who was asked for it since then.
     asked: HashSet<String>,
+    /// The nodes of the shard that owns the keys, which a node of another shard has named.
+    owners: VecDeque<String>,
 }
 
 impl Receiver {
     fn new(client: Client, request: WatchRequest) -> Self {
-        Self { client, request, address: String::new(), responses: None, compacted: None, asked: HashSet::new() }
+        let (asked, owners) = (HashSet::new(), VecDeque::new());
+        Self { client, request, address: String::new(), responses: None, compacted: None, asked, owners }
     }
 
     /// Returns the next response, from whatever node.
@@ -255,7 +258,10 @@ impl Receiver {
     }
 
     /// Returns whom to ask: the leader, but if changes are missing there, each other node once.
-    async fn choose(&self, attempts: &Attempts) -> Result<String, Error> {
+    async fn choose(&mut self, attempts: &Attempts) -> Result<String, Error> {
+        if let Some(owner) = self.owners.pop_front() {
+            return Ok(owner);
+        }
         let Some(compacted) = &self.compacted else { return Ok(self.client.find(attempts).await) };
         let candidates = self.client.routes().candidates(Instant::now());
         candidates.into_iter().find(|address| !self.asked.contains(address)).ok_or_else(|| compacted.clone())
@@ -266,6 +272,9 @@ impl Receiver {
         if matches!(error, Error::Compacted(_)) {
             self.compacted = Some(error);
         } else if self.compacted.is_none() {
+            if let ("WRONG_SHARD", Some(nodes)) = (error.reason(), error.failure().metadata.get("nodes")) {
+                self.owners = nodes.split(',').map(str::to_owned).collect();
+            }
             return self.client.pause(attempts, &self.address, error, true).await;
         }
         self.asked.insert(self.address.clone());

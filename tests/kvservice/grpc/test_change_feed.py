@@ -16,6 +16,7 @@ from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.shard_moves import GIVE
 from kvservice.commands.internal.shard_plans import GOAL, PREPARE, REGISTER
 from kvservice.grpc import change_feed, feeds
+from kvservice.grpc.change_feed import INDEX_BITS
 from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
 from kvservice.grpc.feeds import RESPONSE_BYTES
 from kvservice.keyspace.slots import SLOTS, slot_of
@@ -198,6 +199,9 @@ async def test_a_move_ends_the_feeds_of_its_slots_and_of_ranges_across_slots(nod
     await run(*shard_entries.part(table.outbox._replace(target=0, epoch=table.outbox.epoch + 1), 0, source=1))
     assert (await failure_of(Stream(client, key=b"a", start=away).read())).reason == "COMPACTED"
     await watch(client, key=b"a")
+    # This index is within the history, but in the log of shard 1.
+    foreign_start = kv_pb2.WatchPosition(index=(1 << INDEX_BITS) + running.machine.index + 1)
+    assert (await failure_of(Stream(client, key=b"a", start=foreign_start).read())).reason == "COMPACTED"
 
 
 async def test_time_alone_brings_a_client_forward(node: Node) -> None:

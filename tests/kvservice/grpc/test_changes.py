@@ -10,7 +10,7 @@ from kvservice.state_machine.tables.history import Change, Other
 
 TEXTS = st.binary(max_size=4) | st.sampled_from([100, 127, 128, 16_384]).map(bytes)
 HELD = st.none() | TEXTS | st.integers(-(2**63), 2**63 - 1) | st.sampled_from([Other(b"hash"), Other(b"string")])
-POSITIONS = st.tuples(st.integers(0, 2**64 - 1), st.integers(0, 2**32 - 1))
+POSITIONS = st.tuples(st.integers(0, 2**63), st.integers(0, 2**32 - 1))
 OF_A_KEY = st.builds(Change, POSITIONS, st.just(0), st.just(b"$"), st.sampled_from([b"set", b"del"]), TEXTS, HELD, HELD)
 OF_ALL_KEYS = st.builds(
     lambda position, name: Change(position, 0, WHOLE, name, b"", None, None),
@@ -24,4 +24,6 @@ OF_ALL_KEYS = st.builds(
 def test_the_compiled_module_writes_what_protobuf_writes(
     changes: list[Change], with_previous: bool, enough_bytes: int
 ) -> None:
-    assert encoded(changes, with_previous, enough_bytes) == encoded_in_python(changes, with_previous, enough_bytes)
+    for index_base in (0, 31 << 48):
+        arguments = changes, with_previous, index_base, enough_bytes
+        assert encoded(*arguments) == encoded_in_python(*arguments)

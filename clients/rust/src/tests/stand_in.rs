@@ -148,7 +148,11 @@ pub fn leading(leader: &str, nodes: &[(&str, &str)]) -> StatusResponse {
 
 /// Returns the status that a node refuses a call with.
 pub fn refusal(code: Code, reason: &str, outcome: &str) -> Status {
-    let metadata = HashMap::from([("outcome".to_owned(), outcome.to_owned())]);
+    refusal_with(code, reason, &[("outcome", outcome)])
+}
+
+pub fn refusal_with(code: Code, reason: &str, metadata: &[(&str, &str)]) -> Status {
+    let metadata: HashMap<_, _> = metadata.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
     let info = ErrorInfo { reason: reason.to_owned(), domain: "redan".to_owned(), metadata };
     let detail = Any { type_url: "type.googleapis.com/google.rpc.ErrorInfo".to_owned(), value: info.encode_to_vec() };
     let message = format!("because of {reason}");

@@ -3,7 +3,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::stand_in::{Node, client, hasty, leading, not_applied, refusal};
+use super::stand_in::{Node, client, hasty, leading, not_applied, refusal, refusal_with};
 use crate::{
     Error, Keys,
     stubs::kv::{KeyChange, KeyRange, WatchPosition, WatchResponse, watch_request},
@@ -41,6 +41,18 @@ async fn a_watch_that_broke_goes_on_where_it_was() {
     let watched = node.watched.lock().unwrap();
     assert_eq!(watched.iter().map(|request| request.start).collect::<Vec<_>>(), [None, Some(at(5, 0)), Some(at(5, 0))]);
     assert!(watched.iter().all(|request| request.with_previous));
+}
+
+#[tokio::test]
+async fn a_watch_goes_to_the_shard_that_owns_its_keys() {
+    let (node, cut_off, owner) = (Node::serve(), Node::serve(), Node::serve());
+    let nodes = format!("{},{}", cut_off.address, owner.address);
+    let moved = refusal_with(Code::FailedPrecondition, "WRONG_SHARD", &[("outcome", "not_applied"), ("nodes", &nodes)]);
+    node.changes.lock().unwrap().push_back(vec![Err(moved)]);
+    cut_off.changes.lock().unwrap().push_back(vec![Err(not_applied("SHARD_UNREACHABLE"))]);
+    owner.changes.lock().unwrap().push_back(vec![told(&[3], at(4, 0))]);
+    let mut changes = client(&[&node]).watch(Keys::one("k")).await.unwrap();
+    assert_eq!(changes.next().await.unwrap().unwrap().index, 3);
 }
 
 #[tokio::test]

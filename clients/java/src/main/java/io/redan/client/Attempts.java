@@ -35,7 +35,15 @@ final class Attempts {
 
   /** Reasons for which another node is asked next. */
   private static final Set<String> NODE_AT_FAULT =
-      Set.of("NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER");
+      Set.of(
+          "NO_LEADER",
+          "LOADING",
+          "SHUTTING_DOWN",
+          "SESSION_ENDED",
+          "NOT_LEADER",
+          "REMOVED",
+          "DIVERGED",
+          "SHARD_UNREACHABLE");
 
   /**
    * What only the command itself answers, when it runs. The cluster remembers it for the request

@@ -14,6 +14,7 @@ import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.HashSet;
 import java.util.Iterator;
+import java.util.List;
 import java.util.Map;
 import java.util.NoSuchElementException;
 import java.util.Optional;
@@ -52,6 +53,9 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
 
   /** Who was asked for it since then. */
   private final Set<String> asked = new HashSet<>();
+
+  /** The nodes of the shard that owns the keys, which a node of another shard has named. */
+  private Queue<String> owners = new ArrayDeque<>();
 
   Watch(AsyncCalls<V> calls, WatchRequest.Builder request) {
     this.calls = calls;
@@ -146,6 +150,9 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
           asked.add(address);
           continue;
         }
+        if (error.reason().equals("WRONG_SHARD") && error.metadata().containsKey("nodes")) {
+          owners = new ArrayDeque<>(List.of(error.metadata().get("nodes").split(",")));
+        }
         attempts = attempts != null ? attempts : caller.attempts(true, Duration.ZERO);
         caller.pause(attempts, address, error);
       }
@@ -154,6 +161,9 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
 
   /** Returns whom to ask: the leader, but if changes are missing there, each other node once. */
   private String choose(Attempts attempts) {
+    if (!owners.isEmpty()) {
+      return owners.remove();
+    }
     if (compacted == null) {
       return Waiting.on(caller.find(attempts));
     }

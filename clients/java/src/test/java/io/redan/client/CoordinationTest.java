@@ -18,6 +18,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AfterEach;
@@ -92,6 +93,20 @@ class CoordinationTest {
     assertEquals(
         List.of(4L, "k"),
         List.of(resumed.getStart().getIndex(), resumed.getPrefix().toStringUtf8()));
+  }
+
+  @Test
+  void aWatchGoesToTheShardThatOwnsItsKeys() {
+    var metadata = Map.of("outcome", "not_applied", "nodes", node.address + "," + other.address);
+    node.watchEnds = refusal(Status.Code.UNAVAILABLE, "SHARD_UNREACHABLE", "not_applied");
+    other.changes = List.of(changes(3));
+    try (var asked = new StandIn();
+        var alone = client(asked.address).build()) {
+      asked.watchEnds = refusal(Status.Code.FAILED_PRECONDITION, "WRONG_SHARD", metadata);
+      try (var watch = alone.watch(KeyRange.key("k"))) {
+        assertEquals(List.of(3L), told(watch, 1));
+      }
+    }
   }
 
   @Test

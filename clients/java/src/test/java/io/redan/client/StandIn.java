@@ -48,6 +48,7 @@ import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
@@ -133,8 +134,12 @@ final class StandIn implements AutoCloseable {
   }
 
   static StatusRuntimeException refusal(Status.Code code, String reason, String outcome) {
-    var info =
-        ErrorInfo.newBuilder().setReason(reason).setDomain("redan").putMetadata("outcome", outcome);
+    return refusal(code, reason, Map.of("outcome", outcome));
+  }
+
+  static StatusRuntimeException refusal(
+      Status.Code code, String reason, Map<String, String> metadata) {
+    var info = ErrorInfo.newBuilder().setReason(reason).setDomain("redan").putAllMetadata(metadata);
     return StatusProto.toStatusRuntimeException(
         com.google.rpc.Status.newBuilder()
             .setCode(code.value())
