@@ -219,7 +219,7 @@ class CrossSlot(RequestError):
 
     resp_prefix = "CROSSSLOT"
     reason = "CROSS_SLOT"
-    default_text = "Keys in request don't hash to the same slot"
+    default_text = "Keys in request don't hash to the same slot; give them one hash tag, as in {user:1}:cart"
 
 
 class NotWithShards(RequestError):

@@ -71,7 +71,7 @@ def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError |
 def too_new(spec: CommandSpec) -> NewerVersionNeeded:
     """Return the error for a command, or an option of it, that the cluster's feature level does not allow yet."""
     return NewerVersionNeeded(
-        f"'{spec.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
+        f"'{spec.name}' needs every member of the cluster to run a newer version; upgrade the older members first"
     )
 
 

@@ -184,7 +184,7 @@ def test_shutdown_asks_the_process_to_stop() -> None:
 
 EXEC_ABORT = (
     "EXECABORT Transaction discarded because of: 'redan.exec.growing' needs every member of the cluster to run a newer "
-    "version; it works once the last is renewed"
+    "version; upgrade the older members first"
 )
 
 
@@ -224,7 +224,7 @@ def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monk
     bench = Bench()
     bench.machine.reported_level = OLDEST_LEVEL
     peer = bench.peer()
-    refusal = "ERR 'newer' needs every member of the cluster to run a newer version; it works once the last is renewed"
+    refusal = "ERR 'newer' needs every member of the cluster to run a newer version; upgrade the older members first"
     assert texts(bench.run(peer, "NEWER")) == [refusal]
     bench.replica.status.refusal = Loading()
     assert texts(bench.run(peer, "UNWATCH")) == [Loading().line], "the level may rise before the node serves"
