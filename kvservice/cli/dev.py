@@ -49,7 +49,7 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
         signal.signal(number, lambda _number, _frame: stopping.set())
     restarting = threading.Event()
     signal.signal(signal.SIGUSR1, lambda _number, _frame: restarting.set())
-    setup = ShardSetup(cluster)
+    setup = ShardSetup(cluster, arguments)
     try:
         cluster.start(arguments)
         return _watch(cluster, setup, stopping, restarting, is_kept=directory is not None)

@@ -2,6 +2,7 @@
 
 Guarantees: all started processes have exited when ``stop`` returns; they get SIGTERM, then SIGKILL after STOP_SECONDS.
     Nothing restarts by itself. A reused directory gets the same ports, because the members have stored them.
+    No other local cluster chooses these ports until ``stop``.
 Leaves to the caller: printing, and signal handling (cli/dev).
 Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log. The nodes are
     named n1, n2, …; with shards s0-n1, s0-n2, … s1-n1, …
@@ -11,11 +12,14 @@ from __future__ import annotations
 
 import http.client
 import json
+import random
 import re
 import socket
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
+from itertools import islice
 from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
@@ -25,10 +29,13 @@ LISTENERS: Final = ("resp", "grpc", "peer", "admin")
 WITH_SHARDS: Final = (*LISTENERS, "cluster")
 FIRST_PORTS: Final = {"resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301, "cluster": 7501}
 """The first node's ports, which are easy to remember. Used if they and the following ones are free."""
+SPARE_PORTS: Final[Sequence[int]] = range(10_000, 20_000)
+"""Used otherwise. They lie below the ephemeral ports, which the kernel may give to any connection at any time."""
 NODES: Final = 3
 STOP_SECONDS: Final = 20.0
 PROBE_SECONDS: Final = 1.0
 LOG_TAIL_BYTES: Final = 4096
+ADVICE: Final = "leave that flag out, or name another --dir"
 
 
 class NoCluster(Exception):  # noqa: N818 - it says what happened
@@ -36,7 +43,7 @@ class NoCluster(Exception):  # noqa: N818 - it says what happened
 
 
 class PortsTaken(NoCluster):
-    """The ports stored in an existing directory are in use."""
+    """The ports stored in an existing directory are in use, or too few are free."""
 
 
 class LocalNode:
@@ -121,9 +128,10 @@ class LocalCluster:
     def __init__(self, directory: Path, count: int | None, shards: int | None = None) -> None:
         # count: the nodes of each shard. For None, use what the directory stores, or else a default. Raises NoCluster.
         self.directory = directory
-        self.nodes = [
-            LocalNode(name, directory / name, ports) for name, ports in _ports_of_all(directory, count, shards).items()
-        ]
+        with ExitStack() as reserved:
+            by_name = _ports_of_all(directory, count, shards, reserved)
+            self._reserved = reserved.pop_all()
+        self.nodes = [LocalNode(name, directory / name, ports) for name, ports in by_name.items()]
         self.shards = _count_shards([node.name for node in self.nodes])
         """The number of shards; 0 for a cluster that is not prepared for them."""
 
@@ -136,13 +144,14 @@ class LocalCluster:
             node.start(["--initial-cluster", ",".join(members), *of_shard, *arguments])
 
     def stop(self) -> None:
-        """Send SIGTERM to all nodes, and wait for them to exit."""
+        """Send SIGTERM to all nodes, wait for them to exit, and release the ports."""
         # A stopping leader tries to transfer leadership. If all nodes stop together, there is no transfer to wait for.
         for node in self.nodes:
             node.ask_to_stop()
         deadline = monotonic() + STOP_SECONDS
         for node in self.nodes:
             node.wait(deadline)
+        self._reserved.close()
 
 
 def _as_text(line: str) -> str:
@@ -165,21 +174,24 @@ def _count_shards(names: Iterable[str]) -> int:
     return len({_shard_of(name) for name in names if name.startswith("s")})
 
 
-def _ports_of_all(directory: Path, count: int | None, shards: int | None) -> dict[str, dict[str, int]]:
-    """Return each node's ports: those stored in the directory, or else free ones, which are then stored."""
+def _ports_of_all(
+    directory: Path, count: int | None, shards: int | None, reserved: ExitStack
+) -> dict[str, dict[str, int]]:
+    """Reserve and return each node's ports: those stored in the directory, or else free ones, which are then stored."""
     ports_file = directory / "cluster.json"
     if ports_file.exists():
         ports = _stored_ports(ports_file)
         stored_shards = _count_shards(ports)
         if shards not in (None, stored_shards):
             raise NoCluster(
-                f"{directory} holds a cluster with {stored_shards or 'no'} shards, and --shards says {shards}"
+                f"{directory} holds a cluster with {stored_shards or 'no'} shards, and --shards says {shards}; {ADVICE}"
             )
         if count not in (None, stored := len(ports) // max(1, stored_shards)):
-            raise NoCluster(
-                f"{directory} holds {'shards' if stored_shards else 'a cluster'} of {stored}, and --nodes says {count}"
-            )
-        taken = [f"{name} {listener} {HOST}:{port}" for name, port, listener in _flat(ports) if not _is_free(port)]
+            held = f"shards of {stored} node{'s' * (stored > 1)} each" if stored_shards else f"a cluster of {stored}"
+            raise NoCluster(f"{directory} holds {held}, and --nodes says {count}; {ADVICE}")
+        taken = [
+            f"{it.name} {it.listener} {HOST}:{it.port}" for it in _flat(ports) if not _reserve([it.port], reserved)
+        ]
         if taken:
             raise PortsTaken(f"{directory} holds a cluster whose addresses are in use: {', '.join(taken)}")
         return ports
@@ -188,8 +200,8 @@ def _ports_of_all(directory: Path, count: int | None, shards: int | None) -> dic
         names = [f"s{shard}-{name}" for shard in range(shards) for name in names]
     listeners = WITH_SHARDS if shards else LISTENERS
     ports = {name: {each: FIRST_PORTS[each] + place for each in listeners} for place, name in enumerate(names)}
-    if not all(_is_free(port) for _, port, _ in _flat(ports)):
-        free = iter(_free_ports(len(names) * len(listeners)))
+    if not _reserve([each.port for each in _flat(ports)], reserved):
+        free = iter(_spare_ports(len(names) * len(listeners), reserved))
         ports = {name: {listener: next(free) for listener in listeners} for name in ports}
     try:
         directory.mkdir(parents=True, exist_ok=True)
@@ -219,23 +231,29 @@ def _flat(ports: Mapping[str, Mapping[str, int]]) -> list[_Port]:
     return [_Port(name, port, listener) for name, listeners in ports.items() for listener, port in listeners.items()]
 
 
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((HOST, port))
-        except OSError:
-            return False
+def _reserve(ports: Iterable[int], reserved: ExitStack) -> bool:
+    """Reserve all ports until ``reserved`` is closed, or none of them if one is in use; return which it was.
+
+    A node binds its ports only a second after they were chosen, and may be down for a while. To keep another
+    `redan dev` from choosing them meanwhile, the UDP port of the same number serves as a lock.
+    """
+    with ExitStack() as locks:
+        for port in ports:
+            try:
+                locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, port))
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind((HOST, port))
+            except OSError:
+                return False
+        reserved.push(locks.pop_all())
     return True
 
 
-def _free_ports(count: int) -> list[int]:
-    """Return distinct free ports. All sockets stay open until the end, so that no port is returned twice."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for probe in sockets:
-            probe.bind((HOST, 0))
-        return [int(probe.getsockname()[1]) for probe in sockets]
-    finally:
-        for probe in sockets:
-            probe.close()
+def _spare_ports(count: int, reserved: ExitStack) -> list[int]:
+    """Reserve some of SPARE_PORTS. Raises NoCluster."""
+    # In random order, so that clusters which are kept in directories seldom get the same ports.
+    free = (port for port in random.sample(SPARE_PORTS, len(SPARE_PORTS)) if _reserve([port], reserved))
+    if len(ports := list(islice(free, count))) < count:
+        raise PortsTaken(f"cannot reserve {count} ports from {min(SPARE_PORTS)} to {max(SPARE_PORTS)} on {HOST}")
+    return ports

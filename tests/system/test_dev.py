@@ -16,7 +16,9 @@ from typing import Final
 
 import redis
 
+from kvservice.cli.local_cluster import LISTENERS
 from tests.harness.backups import until
+from tests.harness.cluster_processes import free_ports
 from tests.harness.process import POLL_S, ROOT
 
 WAIT_S: Final = 90.0
@@ -81,6 +83,10 @@ def greeting_of(client: redis.Redis) -> object:
 
 def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: Path) -> None:
     place = tmp_path / "kept"
+    # Between the two runs, a `redan dev` of another test could take the usual ports.
+    place.mkdir()
+    ports = {name: dict(zip(LISTENERS, free_ports(len(LISTENERS)), strict=True)) for name in ("n1", "n2", "n3")}
+    (place / "cluster.json").write_text(json.dumps(ports))
     with dev(tmp_path, "--nodes", "3", "--dir", str(place)) as cluster:
         said = cluster.wait_for(TOLD)
         nodes = NODE.findall(said)
@@ -158,10 +164,10 @@ def test_nodes_end_with_the_terminal_that_they_were_started_in(tmp_path: Path) -
         signal.signal(signal.SIGHUP, before)
 
 
-def test_shards_start_with_their_share_of_the_slots(tmp_path: Path) -> None:
-    with dev(tmp_path, "--shards", "2") as cluster:
+def test_shards_start_with_their_share_of_the_slots_also_with_a_password(tmp_path: Path) -> None:
+    with dev(tmp_path, "--shards", "2", "--requirepass", "sésame") as cluster:
         ports = re.findall(r"^  s\d-n1  pid \d+ +redis \S+ +cluster [\d.]+:(\d+)", cluster.wait_for(TOLD), re.MULTILINE)
-        with redis.Redis(port=int(ports[0]), socket_timeout=WAIT_S) as client:
+        with redis.Redis(port=int(ports[0]), password="sésame", socket_timeout=WAIT_S) as client:
             ranges = client.execute_command("CLUSTER", "SLOTS")
         counts = [sum(last + 1 - first for first, last, master in ranges if master[1] == int(port)) for port in ports]
         assert counts == [8192, 8192]

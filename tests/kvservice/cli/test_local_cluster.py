@@ -3,12 +3,29 @@
 from __future__ import annotations
 
 import socket
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from kvservice.cli import local_cluster
 from kvservice.cli.dev import dev_command
 from kvservice.cli.local_cluster import HOST, LISTENERS, NODES, LocalCluster, NoCluster, PortsTaken
+from tests.harness.cluster_processes import free_ports
+
+
+@pytest.fixture(autouse=True)
+def _own_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep away from the usual ports, which a `redan dev` of another test may take as soon as they are released."""
+    first, *spare = free_ports(26)
+    monkeypatch.setattr(local_cluster, "FIRST_PORTS", dict.fromkeys(local_cluster.FIRST_PORTS, first))
+    monkeypatch.setattr(local_cluster, "SPARE_PORTS", spare)
+
+
+def stopped(directory: Path, count: int | None, shards: int | None = None) -> LocalCluster:
+    cluster = LocalCluster(directory, count, shards)
+    cluster.stop()
+    return cluster
 
 
 def ports(cluster: LocalCluster) -> list[int]:
@@ -16,25 +33,25 @@ def ports(cluster: LocalCluster) -> list[int]:
 
 
 def test_a_cluster_has_three_nodes_unless_more_are_wanted_and_ports_of_their_own(tmp_path: Path) -> None:
-    assert [node.name for node in LocalCluster(tmp_path / "a", None).nodes] == ["n1", "n2", "n3"]
-    five = ports(LocalCluster(tmp_path / "b", 5))
+    assert [node.name for node in stopped(tmp_path / "a", None).nodes] == ["n1", "n2", "n3"]
+    five = ports(stopped(tmp_path / "b", 5))
     assert len(set(five)) == 5 * len(LISTENERS)
 
 
 def test_a_directory_that_is_kept_says_how_many_nodes_there_are_and_where(tmp_path: Path) -> None:
-    first = LocalCluster(tmp_path, 2)
+    first = stopped(tmp_path, 2)
     for count in (None, 2):
-        assert ports(LocalCluster(tmp_path, count)) == ports(first)
+        assert ports(stopped(tmp_path, count)) == ports(first)
     with pytest.raises(NoCluster, match="holds a cluster of 2, and --nodes says 5"):
-        LocalCluster(tmp_path, 5)
+        stopped(tmp_path, 5)
     assert NODES == 3
 
 
 def test_ports_that_somebody_else_has_are_named(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, 1)
+    cluster = stopped(tmp_path, 1)
     port = cluster.nodes[0].ports["grpc"]
     with socket.create_server((HOST, port)), pytest.raises(PortsTaken, match=f"n1 grpc {HOST}:{port}"):
-        LocalCluster(tmp_path, 1)
+        stopped(tmp_path, 1)
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"n1": {}}', '{"n1": {"resp": "x"}}', '{"n1": 7}'])
@@ -53,10 +70,23 @@ def test_a_directory_that_cannot_be_made_is_refused(tmp_path: Path, capsys: pyte
 
 
 def test_a_directory_keeps_its_shards(tmp_path: Path) -> None:
-    first = LocalCluster(tmp_path, 2, 2)
+    first = stopped(tmp_path, 2, 2)
     assert [(node.name, node.shard) for node in first.nodes] == [("s0-n1", 0), ("s0-n2", 0), ("s1-n1", 1), ("s1-n2", 1)]
     assert len({port for node in first.nodes for port in node.ports.values()}) == 4 * (len(LISTENERS) + 1)
-    again = LocalCluster(tmp_path, None)
+    again = stopped(tmp_path, None)
     assert (again.shards, [node.ports for node in again.nodes]) == (2, [node.ports for node in first.nodes])
     with pytest.raises(NoCluster, match="holds a cluster with 2 shards, and --shards says 3"):
-        LocalCluster(tmp_path, None, 3)
+        stopped(tmp_path, None, 3)
+
+
+def test_ports_stay_reserved_while_no_node_listens_on_them(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        first = LocalCluster(tmp_path / "a", 3)
+        stack.callback(first.stop)
+        assert not set(ports(stopped(tmp_path / "b", 3))) & set(ports(first))
+        with pytest.raises(PortsTaken, match="in use"):
+            stopped(tmp_path / "a", 3)
+        with pytest.raises(PortsTaken, match="cannot reserve 16 ports"):
+            stopped(tmp_path / "c", 4)
+        socket.create_server((HOST, first.nodes[0].ports["resp"])).close()
+    assert ports(stopped(tmp_path / "a", 3)) == ports(first)
