@@ -1,4 +1,4 @@
-"""Eight cluster libraries, a plain client and gRPC keep counting while a released node goes to 3 shards, then 2.
+"""Cluster libraries, plain clients and gRPC keep counting while a released node goes to 3 shards, then 2.
 
 The programs are those of tests/system/connect. Every client increments keys of its own and knows what each reply must
 be, so an error, a lost write and a repeated one all show.
@@ -8,24 +8,32 @@ import os
 import subprocess
 import threading
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
+from queue import SimpleQueue
 from shutil import which
 
 import pytest
 import redis
 
 from kvservice.cli.program import run_command
+from kvservice.keyspace.slots import slot_of
 from redan_client import Client, Settings
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.released.releases import DATABASES, HERE, unpack
 from tests.system.test_connect import COMMANDS, JAVA, PACKAGES
+from tests.system.test_packages import Program as QueueProgram
+from tests.system.test_packages import started
 
 pytestmark = [pytest.mark.tools, pytest.mark.timeout(600)]
 
 LIBRARIES = ("redis-py", "valkey-glide", "ioredis", "node-redis", "go-redis", "rueidis", "Jedis", "Lettuce")
+CLIENTS = [f"{library}/shards" for library in LIBRARIES]
+PIPELINES = [f"{library}/pipelines" for library in LIBRARIES if library != "Jedis"]
+"""The pipelines of Jedis do not follow MOVED."""
 KEYS = 24
 """Of each client; enough for some to be in every range that moves."""
-PAUSE_S = 0.005
+PAUSE_S = 0.02
 
 
 class Counter(threading.Thread):
@@ -52,22 +60,42 @@ class Counter(threading.Thread):
                 return
 
 
-def increment_with(library, address, stack):
-    """Start the program that has a library, and return a function that increments a key with it."""
-    command = next(command for libraries, command in COMMANDS.items() if library in libraries)
-    environment = {**os.environ, "PACKAGES": str(PACKAGES)}
-    process = subprocess.Popen(
-        [*command, "", address], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, text=True, bufsize=1
-    )
-    stack.enter_context(process)
-    stack.callback(process.kill)
+class Program:
+    """A running program of tests/system/connect, whose clients can be used from a thread each."""
 
-    def increment(key):
-        process.stdin.write(f"{library}/shards {key}\n")
-        # Some libraries log to standard output.
-        return next(line for line in process.stdout if line.startswith(f"{key} ")).partition(" ")[2].strip()
+    def __init__(self, command, address, stack):
+        environment = {**os.environ, "PACKAGES": str(PACKAGES)}
+        self._process = subprocess.Popen(
+            [*command, "", address, address], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
+        )
+        self._replies = {}
+        reader = threading.Thread(target=self._read, daemon=True)
+        reader.start()
+        stack.enter_context(self._process)
+        stack.callback(reader.join)
+        stack.callback(self._process.kill)
 
-    return increment
+    def increment(self, client, key):
+        reply = self._replies[key] = SimpleQueue()
+        os.write(self._process.stdin.fileno(), f"{client} {key}\n".encode())
+        return reply.get()
+
+    def _read(self):
+        for line in self._process.stdout:
+            key, _, reply = line.decode().strip().partition(" ")
+            # Some libraries log to standard output.
+            if key in self._replies:
+                self._replies.pop(key).put(reply)
+
+
+def counters_of(clients, prefix, address, stack):
+    """Start the programs that have these clients, and return a counter for each. It connects when it starts."""
+    counters = []
+    for libraries, command in COMMANDS.items():
+        if its_clients := [client for client in clients if client.partition("/")[0] in libraries]:
+            program = Program(command, address, stack)
+            counters += [Counter(f"{prefix}:{each}", partial(program.increment, each)) for each in its_clients]
+    return counters
 
 
 def contents(node, only=None):
@@ -86,7 +114,7 @@ def contents(node, only=None):
 )
 def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
     # On a busy machine a parcel can take longer than the usual 2 s, after which its slots answer TRYAGAIN.
-    cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000"))
+    cluster = ShardProcesses(tmp_path, options=("--leader-wait-ms", "20000", "--cluster-enabled", "yes"))
     folder = cluster.folder_of(0) / "n1"
     folder.mkdir(parents=True)
     unpack(HERE / "b11048f" / "one-node-stopped.tar.gz", folder)
@@ -99,23 +127,31 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
             assert run_command(["ctl", "lease", "revoke", str(lease), "--endpoint", node.grpc_endpoint]) == 0
         released = contents(node)
         assert released
-        cluster.prepare()
-        # Cluster clients need a cluster from the start. One that is told the plain port finds the cluster ports.
-        cluster.start(1, 2)
-        cluster[0].until(lambda: plain.info("cluster")["cluster_enabled"], "the plain port to show a cluster")
         address = "{}:{}".format(*node.addresses["resp"])
-        counters = [Counter(library, increment_with(library, address, stack)) for library in LIBRARIES]
-        counters += [Counter("plain", stack.enter_context(node.client()).incr), Counter("gRPC", grpc.increment)]
+        counters = []
 
-        def count_on():
+        def count_on(*new_counters):
+            for counter in new_counters:
+                stack.callback(counter.stopping.set)
+                counter.start()
+                counters.append(counter)
             for counter, goal in [(counter, counter.done + KEYS) for counter in counters]:
                 cluster[0].until(lambda: counter.failure or counter.done >= goal, counter.name)  # noqa: B023
             assert [counter.failure for counter in counters if counter.failure] == []
 
-        for counter in counters:
-            stack.callback(counter.stopping.set)
-            counter.start()
-        count_on()
+        # The map of these clients names the plain port, so they are relayed until they load it again.
+        timeouts = {"socket_timeout": 60}
+        sentinel = redis.Sentinel([node.addresses["resp"]], sentinel_kwargs=timeouts, **timeouts)
+        count_on(
+            *counters_of(CLIENTS, "before", address, stack),
+            Counter("plain", plain.incr),
+            Counter("Sentinel", stack.enter_context(sentinel.master_for("mymaster")).incr),
+            Counter("gRPC", grpc.increment),
+        )
+        cluster.prepare()
+        cluster.start(1, 2)
+        # These are given the same address, and find the cluster ports.
+        count_on(*counters_of([*CLIENTS, *PIPELINES, "Redisson/shards"], "after", address, stack))
         for shards in (3, 2):
             cluster.rebalance(shards)
             count_on()
@@ -125,3 +161,24 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
             checked = subprocess.run(["redis-cli", "--cluster", "check", address], capture_output=True, check=False)
             assert checked.returncode == 0, checked.stdout.decode()
         assert contents(node, released) == released
+
+
+@pytest.mark.skipif(
+    not (which("node") and (PACKAGES / "node_modules").exists()), reason="make user-tools installs BullMQ"
+)
+def test_bullmq_does_every_job_once_while_its_queue_moves(tmp_path):
+    kinds = "plain", "cluster"
+    slots = [str(slot_of(kind.encode())) for kind in kinds]
+    with ShardProcesses(tmp_path, shards=2, options=("--leader-wait-ms", "20000")) as cluster, ExitStack() as stack:
+        address = cluster[0]["n1"].addresses["resp"]
+        queues = [QueueProgram(tmp_path, address, "node", "job_queues.mjs", kind) for kind in kinds]
+        for queue in queues:
+            stack.enter_context(started(queue))
+        for target in ("0", "1", "0", "1"):
+            cluster.shard_ctl("move", *slots, "--to", target)
+            for queue, goal in [(queue, queue.rounds + 5) for queue in queues]:
+                cluster[0].until(lambda: queue.rounds >= goal, queue.name)  # noqa: B023
+        for queue in queues:
+            queue.end()
+            assert "met " not in queue.said
+            assert " 0 unknown" in queue.said

@@ -13,6 +13,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.IntStream;
 import org.redisson.Redisson;
 import org.redisson.api.RScript;
 import org.redisson.api.RedissonClient;
@@ -34,6 +35,18 @@ public final class Clients {
   private static String host;
   private static int port;
   private static List<URI> nodes;
+
+  /** A pipeline increments eight keys of different slots, and its result is their common value. */
+  private static List<String> keysOf(String key) {
+    return IntStream.range(0, 8).mapToObj(number -> key + ":" + number).toList();
+  }
+
+  private static long common(List<Long> values) {
+    if (values.stream().distinct().count() != 1) {
+      throw new IllegalStateException(values.toString());
+    }
+    return values.get(0);
+  }
 
   static final class WithJedis {
     static Counter connect() {
@@ -102,6 +115,14 @@ public final class Clients {
       return RedisClusterClient.create(RedisURI.create(host, port)).connect().sync()::incr;
     }
 
+    static Counter pipelines() {
+      var commands = RedisClusterClient.create(RedisURI.create(host, port)).connect().async();
+      return key -> {
+        var replies = keysOf(key).stream().map(commands::incr).toList();
+        return common(replies.stream().map(reply -> reply.toCompletableFuture().join()).toList());
+      };
+    }
+
     static Counter sentinel() {
       // begin snippet
       var builder = RedisURI.builder().withSentinelMasterId("mymaster");
@@ -133,6 +154,12 @@ public final class Clients {
   }
 
   static final class WithRedisson {
+    static Counter shards() {
+      var config = new Config();
+      config.useClusterServers().addNodeAddress("redis://" + host + ":" + port).setConnectTimeout(60_000).setTimeout(60_000);
+      return byScript(Redisson.create(config));
+    }
+
     /** Redisson never repeats a plain INCR, but most of its objects are written by scripts. */
     static Counter byScript(RedissonClient client) {
       var source = "return redis.call('INCR', KEYS[1])";
@@ -167,6 +194,8 @@ public final class Clients {
       case "Jedis" -> WithJedis.connect();
       case "Jedis/shards" -> WithJedis.shards();
       case "Lettuce/shards" -> WithLettuce.shards();
+      case "Lettuce/pipelines" -> WithLettuce.pipelines();
+      case "Redisson/shards" -> WithRedisson.shards();
       case "Lettuce" -> WithLettuce.standalone();
       case "Lettuce-6" -> WithLettuce.patient();
       case "Lettuce/defaults" -> WithLettuce.defaults();

@@ -74,9 +74,55 @@ var clients = map[string]func() (counter, error){
 		client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, ConnWriteTimeout: time.Minute})
 		return func(key string) (int64, error) { return client.Do(ctx, client.B().Incr().Key(key).Build()).AsInt64() }, err
 	},
+	"go-redis/pipelines": func() (counter, error) {
+		client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{address}, ReadTimeout: time.Minute})
+		return func(key string) (int64, error) {
+			pipeline := client.Pipeline()
+			var results []func() (int64, error)
+			for _, each := range keysOf(key) {
+				results = append(results, pipeline.Incr(ctx, each).Result)
+			}
+			if _, err := pipeline.Exec(ctx); err != nil {
+				return 0, err
+			}
+			return common(results)
+		}, nil
+	},
+	"rueidis/pipelines": func() (counter, error) {
+		client, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, ConnWriteTimeout: time.Minute})
+		return func(key string) (int64, error) {
+			var commands rueidis.Commands
+			for _, each := range keysOf(key) {
+				commands = append(commands, client.B().Incr().Key(each).Build())
+			}
+			var results []func() (int64, error)
+			for _, result := range client.DoMulti(ctx, commands...) {
+				results = append(results, result.AsInt64)
+			}
+			return common(results)
+		}, err
+	},
 	"rueidis/defaults": func() (counter, error) {
 		return withRueidis(rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}, Password: password}))
 	},
+}
+
+// A pipeline increments eight keys of different slots, and its result is their common value.
+func keysOf(key string) (keys []string) {
+	for number := range 8 {
+		keys = append(keys, fmt.Sprintf("%s:%d", key, number))
+	}
+	return keys
+}
+
+func common(results []func() (int64, error)) (int64, error) {
+	first, _ := results[0]()
+	for _, result := range results {
+		if value, err := result(); err != nil || value != first {
+			return 0, fmt.Errorf("%d after %d: %v", value, first, err)
+		}
+	}
+	return first, nil
 }
 
 func withGoRedis(client *redis.Client) (counter, error) {

@@ -11,6 +11,14 @@ const [{ host, port }, ...nodes] = addresses
   .map((address) => address.split(":"))
   .map(([host, port]) => ({ host, port: Number(port) }));
 
+// A pipeline increments eight keys of different slots, and its result is their common value.
+const pipelined = (client) => ({
+  async incr(key) {
+    const values = await Promise.all(Array.from({ length: 8 }, (_, number) => client.incr(`${key}:${number}`)));
+    return [...new Set(values)].join();
+  },
+});
+
 const clients = {
   ioredis() {
     // begin snippet
@@ -57,6 +65,10 @@ const clients = {
     await client.connect();
     return client;
   },
+
+  "ioredis/pipelines": () => pipelined(clients["ioredis/shards"]()),
+
+  "node-redis/pipelines": async () => pipelined(await clients["node-redis/shards"]()),
 
   async "node-redis"() {
     // begin snippet

@@ -7,10 +7,12 @@ import os
 import sys
 import threading
 from functools import cache
+from types import SimpleNamespace
 
 import redis
 from glide import (
     AdvancedGlideClusterClientConfiguration,
+    ClusterBatch,
     GlideClient,
     GlideClientConfiguration,
     GlideClusterClient,
@@ -87,6 +89,37 @@ async def glide_cluster():
     return client
 
 
+def keys_of(key):
+    """A pipeline increments eight keys of different slots, and its result is their common value."""
+    return [f"{key}:{number}" for number in range(8)]
+
+
+def common(values):
+    return values[0] if len(set(values)) == 1 else values
+
+
+def redis_py_pipelines():
+    def incr(key):
+        pipeline = client.pipeline()
+        for each in keys_of(key):
+            pipeline.incr(each)
+        return common(pipeline.execute())
+
+    client = CLIENTS["redis-py/shards"]()
+    return SimpleNamespace(incr=incr)
+
+
+async def glide_pipelines():
+    async def incr(key):
+        batch = ClusterBatch(is_atomic=False)
+        for each in keys_of(key):
+            batch.incr(each)
+        return common(await client.exec(batch, raise_on_error=True))
+
+    client = await CLIENTS["valkey-glide/shards"]()
+    return SimpleNamespace(incr=incr)
+
+
 CLIENTS = {
     "redis-py": redis_py,
     "redis-py/defaults": lambda: redis.Redis(host=host, port=port, password=password),
@@ -104,6 +137,8 @@ CLIENTS = {
             advanced_config=AdvancedGlideClusterClientConfiguration(connection_timeout=60_000),
         )
     ),
+    "redis-py/pipelines": redis_py_pipelines,
+    "valkey-glide/pipelines": glide_pipelines,
 }
 
 

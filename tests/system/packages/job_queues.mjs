@@ -1,22 +1,25 @@
 // BullMQ: lists, sorted sets, hashes, streams and scripts, with workers in this very process.
-// Started with the host and the port of a node. Says `round` after each round and works until its standard input ends;
+// Started with the host and the port of a node, and with shards `plain` or `cluster`, the kind of its connections.
+// Says `round` after each round and works until its standard input ends;
 // then every job that was taken must have been done, and none twice.
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const [host, port] = process.argv.slice(2);
+const [host, port, kind] = process.argv.slice(2);
 // Where the packages are, which is not beside this file.
 const load = createRequire(`${process.env.PACKAGES}/`);
 const { Queue, QueueEvents, Worker } = load('bullmq');
 const CALLERS = 4;
 const WAIT_MS = 60_000;
 
-const connection = { host, port: Number(port) };
-const queue = new Queue('jobs', { connection });
-const events = new QueueEvents('jobs', { connection });
+const address = { host, port: Number(port) };
+const connection = kind === 'cluster' ? new (load('ioredis').Cluster)([address], { slotsRefreshTimeout: WAIT_MS }) : address;
+const options = { connection, prefix: kind === undefined ? 'bull' : `{${kind}}` };
+const queue = new Queue('jobs', options);
+const events = new QueueEvents('jobs', options);
 const done = new Map();
-const worker = new Worker('jobs', async (job) => { done.set(job.data, (done.get(job.data) ?? 0) + 1); }, { connection, concurrency: 2 });
+const worker = new Worker('jobs', async (job) => { done.set(job.data, (done.get(job.data) ?? 0) + 1); }, { ...options, concurrency: 2 });
 // What a worker meets it tries again by itself.
 for (const part of [queue, events, worker]) part.on('error', (error) => console.log(`met ${error.message}`));
 const completed = new Set();
@@ -52,3 +55,4 @@ const again = [...done.values()].filter((count) => count > 1).length;
 assert.equal(again, 0, `${again} jobs were done more than once`);
 console.log(`BullMQ: ${taken.size} jobs taken and done, ${again} more than once, ${unknown} unknown`);
 await Promise.all([worker.close(), events.close(), queue.close()]);
+if (kind === 'cluster') connection.disconnect();
