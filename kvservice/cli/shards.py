@@ -1,7 +1,7 @@
 """`redan ctl shard`: lists the shards, and writes plans that move slots between them.
 
 Guarantees: a plan is in the log of shard 0 before the command begins to wait, so the move goes on if the command is
-    interrupted. The exit code is 0 once the plan is done, 1 otherwise, and 2 for a usage error.
+    interrupted. The exit code is 0 once the plan is done, 2 for a usage error, 130 after Ctrl-C, and 1 otherwise.
 Leaves to the caller: starting the nodes of a new shard, and stopping those of a retired one.
 """
 
@@ -22,6 +22,7 @@ from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
+from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
 
 app = typer.Typer(
     help="Divide the keys among several shards (experimental).",
@@ -33,9 +34,10 @@ CALL_SECONDS: Final = 120.0
 """For computing a plan, which measures every slot."""
 POLL_SECONDS: Final = 0.2
 RANGES_SHOWN: Final = 4
-RANGE: Final = re.compile(r"\s*([0-9]{1,5})(?:\s*[-\u2013]\s*([0-9]{1,5}))?\s*")
+GOES_ON: Final = "It goes on; see `redan ctl shard list`, or end it with `redan ctl shard stop`"
+RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
-Numbers = Annotated[list[int], typer.Argument(metavar="SHARD...", min=0, max=31, help="Numbers of shards.")]
+Numbers = Annotated[list[str], typer.Argument(metavar="SHARD...", help="Numbers of shards, from 0 to 31.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would move, and change nothing.")]
 AllowPause = Annotated[
     bool, typer.Option("--allow-pause", help="Also move slots above 4 MiB, each of which pauses both of its shards.")
@@ -76,6 +78,7 @@ def list_shards(connection: Connection, output: Output = "table", timeout: Timeo
         headings = ("SHARD", "STATE", "SLOTS", "GOAL", "KEYS", "MEMORY", "LEADER", "RANGES")
         print(table(headings, [_row_of(shard) for shard in listed.shards]))
         print("the plan is done" if listed.is_done else f"{listed.slots_to_move:,} slots have yet to move")
+        print("keys and memory are counted once a second")
         for problem in _problems(listed):
             complain(problem)
 
@@ -92,7 +95,8 @@ def add(
     timeout: PlanTimeout = DAY_SECONDS,
 ) -> None:
     """Give shards that have registered their share of the slots."""
-    _carry_out(connection, output, timeout, no_wait, add={"numbers": numbers}, dry_run=dry_run, allow_pause=allow_pause)
+    change = {"numbers": [*map(_number_of, _items(numbers))]}
+    _carry_out(connection, output, timeout, no_wait, add=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
 @app.command(epilog=examples("redan ctl shard remove 2"))
@@ -107,7 +111,7 @@ def remove(
     timeout: PlanTimeout = DAY_SECONDS,
 ) -> None:
     """Move all slots away from shards. Stop their nodes only once they are retired."""
-    change = {"numbers": numbers}
+    change = {"numbers": [*map(_number_of, _items(numbers))]}
     _carry_out(connection, output, timeout, no_wait, remove=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
@@ -147,7 +151,13 @@ def move(
     timeout: PlanTimeout = DAY_SECONDS,
 ) -> None:
     """Move some slots to a shard. The slot of {home} stays on shard 0."""
-    change = {"slots": [_range_of(text) for text in ",".join(slots).split(",") if text.strip()], "to": to}
+    ranges = [*map(_range_of, _items(slots))]
+    if to != HOME and any(each["first"] <= HOME_SLOT <= each["last"] for each in ranges):
+        stays = f"slot {HOME_SLOT} holds the keys of leases, with the hash tag {{home}}, and stays on shard {HOME}"
+        if all(each["first"] == each["last"] == HOME_SLOT for each in ranges):
+            refuse(stays)
+        complain(stays)
+    change = {"slots": ranges, "to": to}
     _carry_out(connection, output, timeout, no_wait, move=change, dry_run=dry_run, allow_pause=allow_pause)
 
 
@@ -163,10 +173,21 @@ def stop(
 app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
 
 
+def _items(arguments: list[str]) -> list[str]:
+    """Split arguments at commas and blanks, but not within a range. If there is nothing else, return an empty item."""
+    return re.sub(r"\s*[-\u2013]\s*", "-", " ".join(arguments)).replace(",", " ").split() or [""]
+
+
+def _number_of(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,2}", text) or int(text) >= SHARDS_MAX:
+        refuse(f"{text!r} is not the number of a shard, from 0 to {SHARDS_MAX - 1}")
+    return int(text)
+
+
 def _range_of(text: str) -> dict[str, int]:
     found = RANGE.fullmatch(text)
     if found is None or not int(found[1]) <= int(found[2] or found[1]) < SLOTS:
-        refuse(f"{text.strip()!r} is not a slot from 0 to {SLOTS - 1}, or a range such as 100-200")
+        refuse(f"{text!r} is not a slot from 0 to {SLOTS - 1}, or a range such as 100-200")
     return {"first": int(found[1]), "last": int(found[2] or found[1])}
 
 
@@ -213,9 +234,16 @@ def _carry_out(connection: Connection, output: OutputFormat, timeout_s: float, n
         print(json.dumps(_as_json(planned), indent=2), flush=True)
     else:
         _print_plan(planned)
+        if fields.get("dry_run"):
+            print("this was a dry run: nothing has changed")
     if no_wait or not planned.goal_version:
         return
-    if problem := _wait_for_plan(connection, planned, deadline_s):
+    try:
+        problem = _wait_for_plan(connection, planned, deadline_s)
+    except KeyboardInterrupt:
+        complain(f"the plan is not done yet. {GOES_ON}")
+        raise
+    if problem:
         complain(problem)
         raise typer.Exit(EXIT_FAILURE)
     if output == "table":
@@ -236,7 +264,7 @@ def _wait_for_plan(connection: Connection, planned: Any, deadline_s: float) -> s
                 moved += step
                 if listed.is_done:
                     return ""
-    return "the plan is not done in time. It goes on; see `redan ctl shard list`, or end it with `redan ctl shard stop`"
+    return f"the plan is not done in time. {GOES_ON}"
 
 
 def _print_plan(planned: Any) -> None:

@@ -1,10 +1,15 @@
 """`redan ctl shard` against real shards: what it refuses, what it shows, and where the keys are afterwards."""
 
 import json
+import signal
+import subprocess
+import sys
 
 import pytest
 
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.state_machine.shard_plan import HOME_SLOT
+from tests.harness.process import ROOT
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 
 KEYS = [f"key:{number}" for number in range(2_000)]
@@ -77,3 +82,19 @@ def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
         assert [shard["goal_slots"] for shard in listed(cluster)["shards"]] == [SLOTS, 0]
         for wrong in ("9-1", "16384", "1-2-3", "a"):
             assert f"{wrong!r} is not a slot" in refusal(cluster, "move", wrong, "--to", "1")
+        for wrong in ("32", "one", "1-2", ""):
+            assert f"{wrong!r} is not the number of a shard" in refusal(cluster, "add", wrong)
+        assert "stays on shard 0" in refusal(cluster, "move", str(HOME_SLOT), "--to", "1")
+        assert "nothing has changed" in cluster.shard_ctl("add", "1,", "1", "--dry-run")
+
+        command = [sys.executable, "-m", "kvservice", "ctl", "shard", "add", "1"]
+        command += ["--endpoint", cluster.nodes()[0].grpc_endpoint]
+        # A shell that runs the tests in the background makes them ignore SIGINT, but a handler is not inherited.
+        before = signal.signal(signal.SIGINT, signal.default_int_handler)
+        with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True) as adding:
+            signal.signal(signal.SIGINT, before)
+            reason = next((line for line in adding.stderr if "fsync = always" in line), None)
+            adding.send_signal(signal.SIGINT)
+            assert reason
+            assert "It goes on" in adding.stderr.read()
+        assert (adding.returncode, listed(cluster)["is_done"]) == (130, False)
