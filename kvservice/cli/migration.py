@@ -64,7 +64,7 @@ def import_(
         typer.Argument(
             metavar="SOURCE",
             help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL. "
-            "Or several RDB files, such as those of a Redis Cluster's primaries.",
+            "Or one file or directory for each primary of a Redis Cluster.",
             show_default=False,
         ),
     ] = None,
@@ -96,11 +96,10 @@ def import_(
     """
     source, *more = sources or [""]
     if more and any("://" in each for each in (source, *more)):
-        refuse("a server is the only SOURCE of its import; only RDB files can be imported together")
+        refuse("a server is the only SOURCE of its import; only files can be imported together")
     if bool(source) == release or (release and (flush or replace)):
         refuse("name a SOURCE, such as dump.rdb or redis://HOST:PORT; or give --release-deadlines alone")
     from kvservice.migration.importer import Importer
-    from kvservice.migration.loader import release_deadlines
     from kvservice.migration.shard_targets import read_layout
     from kvservice.migration.source import source_of
 
@@ -116,14 +115,14 @@ def import_(
     elif any((no_follow, password_file, cacert, cert, key)):
         refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
     with _running(connection) as display, _target(connection, timeout, connection.endpoints) as target:
-        if release:
-            release_deadlines(target)
-            display.say("all keys have their real deadlines")
-            return
         importer = Importer(
             target, display, replace, flush, partial(read_layout, partial(_sources, connection, timeout)),
             partial(_target, connection, timeout),
         )  # fmt: skip
+        if release:
+            importer.release()
+            display.say("all keys have their real deadlines")
+            return
         paths = [Path(each) for each in (source, *more)]
         refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)
     if refused:

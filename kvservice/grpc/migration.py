@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE
+from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.errors import NewerVersionNeeded, RequestError
@@ -57,13 +57,16 @@ class MigrationService:
         self._backend = backend
         self._table = backend.replica.table
 
+    @property
+    def _has_shards(self) -> bool:
+        return self._backend.replica.machine.tables.of(ShardTable).plan is not None
+
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
         expired, refusals = await self._store(request, context, KEYS, 0, request.records)
-        machine = self._backend.replica.machine
-        has_shards = machine.tables.of(ShardTable).plan is not None
+        level = self._backend.replica.machine.level
         return pb.ImportKeysResponse(
-            expired=expired, refusals=refusals, feature_level=machine.level, has_shards=has_shards
+            expired=expired, refusals=refusals, feature_level=level, has_shards=self._has_shards
         )
 
     async def hold_plan(self, request: pb.HoldPlanRequest, context: CallContext) -> pb.HoldPlanResponse:
@@ -98,7 +101,7 @@ class MigrationService:
         return expired, [pb.Refusal(database=request.database, key=key, reason=why.decode()) for key, why in refused]
 
     async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
-        """REDAN.EXEC."""
+        """REDAN.EXEC, or with shards REDAN.IMPORT.REPLAY."""
         if len(request.commands) > PARTS_MAX:
             raise InvalidField("commands", f"has {len(request.commands)} elements, allowed are 0..{PARTS_MAX}")
         if not request.request_id:
@@ -118,7 +121,10 @@ class MigrationService:
                 placed.append((database, [b"SELECT", b"%d" % database]))
             placed.append((database, args))
         if placed:
-            whole = once(self._table, composed(b"", specs, [args for _, args in placed]).args, request.request_id)
+            name, *rest = composed(b"", specs, [args for _, args in placed]).args
+            if self._has_shards and REPLAY.name_for(specs) in (REPLAY.writing, REPLAY.growing):
+                name = REPLAY.name_for(specs)
+            whole = once(self._table, [name, *rest], request.request_id)
             replies = list_of(await self._backend.one(context, placed[0][0], whole))
             for place, reply in zip(placed, replies, strict=True):
                 if isinstance(reply, ErrorReply):

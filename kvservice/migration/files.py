@@ -37,6 +37,7 @@ class Files:
     """The files of one import, open until ``stack`` closes. Raises MigrationError, OSError."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
+        self.path = path
         if path.is_dir():
             path = _manifest_in(path)
         is_manifest = path.suffix == ".manifest"

@@ -10,11 +10,10 @@ import fails, provided the cluster responds.
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from ssl import SSLError
 from tempfile import TemporaryFile
@@ -28,15 +27,16 @@ from kvservice.migration.loader import Loader, release_deadlines
 from kvservice.migration.rdb_reader import Library
 from kvservice.migration.replica import Replica
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
+from kvservice.migration.slot_checks import check_slots
 from kvservice.migration.source import Source
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError
 
-NO_REPLAY: Final = (
-    "the cluster is prepared for shards, where a replayed command could span slots; import an RDB file or pass "
-    "--no-follow, or import before `redan ctl shard prepare`"
+NO_FOLLOWING: Final = (
+    "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
+    "`redan ctl shard add`"
 )
 
 
@@ -52,36 +52,40 @@ class Importer:
     open_target: Callable[[Sequence[str]], Target]
 
     def from_files(self, paths: Sequence[Path]) -> int:
-        """Import RDB files, or one append-only file or manifest. Raise OSError too."""
+        """Import RDB files, append-only files or manifests. Raise OSError too."""
         with ExitStack() as stack:
             sources = [Files(path, stack) for path in paths]
             size_bytes = sum(files.size_bytes for files in sources)
             with self.display.bar("checking", size_bytes) as advance:
                 replays = list in {type(part) for files in sources for part in files.read(advance)}
-            if replays and len(sources) > 1:
-                raise MigrationError("commands are replayed from one source only; import the RDB file of each primary")
             layout = self._check_cluster(replays=replays)
-            with self._loading(layout, replays=replays) as loader, self.display.bar("importing", size_bytes) as advance:
+            if len(sources) > 1 or (replays and layout is not None and layout.has_several):
+                with self.display.bar("checking the slots", size_bytes) as advance:
+                    check_slots(sources, advance, replays=replays)
+            # A replay begins with an empty cluster, so all that it can replace is the library of an earlier file.
+            loading = self._loading(layout, replays=replays, replaces=self.replaces or (replays and len(sources) > 1))
+            with loading as loader, self.display.bar("importing", size_bytes) as advance:
                 libraries: set[Library] = set()
-                for part in chain.from_iterable(files.read(advance) for files in sources):
-                    if isinstance(part, Library):
-                        if part in libraries:
-                            continue  # every primary of a Redis Cluster has the same ones
-                        libraries.add(part)
-                    loader.add(part)
-                loader.flush()
+                for files in sources:
+                    for part in files.read(advance):
+                        if isinstance(part, Library):
+                            if part in libraries:
+                                continue  # every primary of a Redis Cluster has the same ones
+                            libraries.add(part)
+                        loader.add(part)
+                    loader.flush()
         return loader.refused
 
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
-        layout = self._check_cluster(replays=follows)
+        layout = self._check_cluster(replays=follows, follows=follows)
         with _naming(source), closing(Replica(source, self.display)) as replica, ExitStack() as stack:
             replica.begin()
             if self.flushes and any(self._content()):
                 parts = replica.checked_snapshot(stack.enter_context(TemporaryFile(prefix="redan-import-")))
             else:
                 parts = replica.snapshot("copying")
-            with self._loading(layout, replays=follows) as loader:
+            with self._loading(layout, replays=follows, replaces=self.replaces) as loader:
                 for part in parts:
                     loader.add(part)
                 loader.flush()
@@ -96,18 +100,28 @@ class Importer:
             self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
         return loader.refused
 
-    def _check_cluster(self, *, replays: bool) -> Layout | None:
-        """Return the layout if the cluster has shards."""
+    def release(self) -> None:
+        """Only restore the expiry times that a killed import has left held, on all shards."""
+        with ExitStack() as stack:
+            for target in self._hold(self._layout(frees_memory=True), stack).values():
+                release_deadlines(target)
+
+    def _layout(self, *, frees_memory: bool) -> Layout | None:
+        """Return the layout if the cluster is prepared for shards."""
         # An empty batch reveals a missing permission or an outdated member before --flush removes anything.
         try:
             has_shards = self.target.call("ImportKeys", pb.ImportKeysRequest()).has_shards
         except RedanError as error:
-            if not (self.flushes and error.reason == "OUT_OF_MEMORY"):
+            if not (frees_memory and error.reason == "OUT_OF_MEMORY"):
                 raise
             has_shards = True  # it may have some
-        layout = self.read_layout() if has_shards else None
-        if replays and layout is not None:
-            raise MigrationError(NO_REPLAY)
+        return self.read_layout() if has_shards else None
+
+    def _check_cluster(self, *, replays: bool, follows: bool = False) -> Layout | None:
+        """Return the layout, unless the cluster cannot take the import."""
+        layout = self._layout(frees_memory=self.flushes)
+        if follows and layout is not None and layout.has_several:
+            raise MigrationError(NO_FOLLOWING)
         if replays and not self.flushes:
             keys, libraries = self._content()
             if keys or libraries:
@@ -122,43 +136,54 @@ class Importer:
         return sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
 
     @contextmanager
-    def _loading(self, layout: Layout | None, *, replays: bool) -> Iterator[Loader | ShardLoader]:
+    def _loading(self, layout: Layout | None, *, replays: bool, replaces: bool) -> Iterator[Loader | ShardLoader]:
         started_s = monotonic()
-        with ExitStack() as preparing:
-            targets = {} if layout is None else self._hold(layout, preparing)
-            for target in (targets.values() or [self.target]) if self.flushes else ():
-                target.execute("FLUSHALL")
-                target.execute("FUNCTION", "FLUSH")
-            load = partial(Loader, report=self.display.refusal, replaces=self.replaces, holds_deadlines=replays)
+        incomplete = f"the import is incomplete; repeat it with {'--flush' if replays else '--replace'}"
+        with ExitStack() as hold:
+            targets = self._hold(layout, hold)
+            if self.flushes:
+                targets[HOME].execute("FLUSHALL")
+                targets[HOME].execute("FUNCTION", "FLUSH")
+            load = partial(Loader, report=self.display.refusal, replaces=replaces, holds_deadlines=replays)
             loaders = {number: load(target) for number, target in targets.items()}
-            loader = load(self.target) if layout is None else ShardLoader(loaders, layout.plan.goal)
-            stack = preparing.pop_all()
-        try:
-            with stack, closing(loader):
-                yield loader
-        except BaseException:
-            self.display.say(f"the import is incomplete; repeat it with {'--flush' if replays else '--replace'}")
+            loader = ShardLoader(loaders, layout.plan.goal) if layout and layout.has_several else loaders[HOME]
+            try:
+                with closing(loader):
+                    yield loader
+            except BaseException:
+                self.display.say(incomplete)
+                if replays:
+                    with suppress(RedanError):
+                        self._release(targets.values())
+                raise
             if replays:
-                with suppress(RedanError):
-                    self._release()
-            raise
-        if replays:
-            self._release()
+                self._release(targets.values())
+            try:
+                hold.close()
+                # An unprepared cluster has no hold, and keys may have moved away with their expiry times still held.
+                if layout is None and replays and (later := self._layout(frees_memory=True)) and later.has_several:
+                    raise MigrationError("shards were added during the import")
+            except (RedanError, MigrationError):
+                self.display.say(incomplete)
+                raise
         self.display.say(
             f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
             f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {loader.refused:,}"
         )
 
-    def _hold(self, layout: Layout, stack: ExitStack) -> dict[int, Target]:
+    def _hold(self, layout: Layout | None, stack: ExitStack) -> dict[int, Target]:
         """Keep the slots where they are until ``stack`` closes; return a client for each shard."""
+        if layout is None:
+            return {HOME: self.target}
         targets = {number: stack.enter_context(self.open_target(nodes)) for number, nodes in layout.endpoints.items()}
         stack.enter_context(holding(targets[HOME], layout.plan))
         return targets
 
-    def _release(self) -> None:
+    def _release(self, targets: Iterable[Target]) -> None:
         self.display.status("releasing deadlines")
         try:
-            release_deadlines(self.target)
+            for target in targets:
+                release_deadlines(target)
         except BaseException:
             self.display.say("imported keys do not expire until you run `redan import --release-deadlines`")
             raise

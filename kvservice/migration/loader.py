@@ -193,8 +193,9 @@ class Loader:
         try:
             response: pb.ReplayResponse = self._target.call("Replay", request)
         except RedanError as error:
-            if error.reason == "REPLY_NOT_KEPT":
-                return pb.ReplayResponse()  # an earlier attempt has run the batch
+            # An earlier attempt has run the batch. Its command was another one if `shard prepare` came in between.
+            if error.reason in ("REPLY_NOT_KEPT", "REQUEST_ID_REUSED"):
+                return pb.ReplayResponse()
             reason = _reason_of(error)
         else:
             response.failed = response.failed or len(response.refusals)  # earlier versions do not count

@@ -205,6 +205,9 @@ def _restore(args: Command, now_ms: int) -> list[Command]:
 
 
 def _function(args: Command, _now_ms: int) -> list[Command]:
+    if args[1].upper() == b"LOAD" and len(args) == 3:
+        # It has succeeded in Redis. Here the file of another primary may have brought the library already.
+        return [[*args[:2], b"REPLACE", args[2]]]
     return [[*args[:2], _with_our_version(args[2]), *args[3:]] if args[1].upper() == b"RESTORE" else args]
 
 

@@ -15,12 +15,14 @@ from uuid import uuid4
 
 from kvservice.backup.errors import BackupError
 from kvservice.backup.shard_sources import ShardSources, plan_of
+from kvservice.backup.source import Source
 from kvservice.commands.internal.shard_copies import MOVING
-from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.migration.command_reader import Write
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import Keys, Library, Part, Piece
+from kvservice.migration.slot_checks import slot_of_write
 from kvservice.migration.target import Target
 from kvservice.rdb import file as rdb
 from kvservice.state_machine.shard_plan import HOME, Plan
@@ -29,6 +31,8 @@ from redan_client.errors import RedanError
 
 HOLD_SECONDS: Final = 60
 RENEW_SECONDS: Final = 15.0
+COPY_POLLS_MAX, COPY_POLL_SECONDS = 100, 0.1
+"""A shard normally copies the plan within milliseconds."""
 
 
 class Layout(NamedTuple):
@@ -37,6 +41,11 @@ class Layout(NamedTuple):
     plan: Plan
     endpoints: dict[int, list[str]]
     """The nodes that answer, for each active shard."""
+
+    @property
+    def has_several(self) -> bool:
+        """Whether a shard besides shard 0 is active."""
+        return len(self.endpoints) > 1
 
 
 async def layout_of(sources: ShardSources) -> Layout | None:
@@ -51,9 +60,21 @@ async def layout_of(sources: ShardSources) -> Layout | None:
         if (plan := plan_of(shards)) is None or not plan.is_done:
             raise MigrationError(MOVING)
         found = {it.number: await sources.of(it.cluster_id).find(with_members=True) for it in plan.shards if it.may_own}
+        for nodes in found.values():
+            await _until_done(max(nodes, key=lambda source: source.is_leader), plan)
     except BackupError as error:
         raise MigrationError(str(error)) from None
     return Layout(plan, {number: [source.endpoint for source in nodes] for number, nodes in found.items()})
+
+
+async def _until_done(source: Source, plan: Plan) -> None:
+    """Wait for a shard's own copy of the plan. Until that is done, the shard refuses FLUSHALL and libraries."""
+    for _ in range(COPY_POLLS_MAX):
+        copy = plan_of(await source.shards())
+        if copy is not None and copy.is_done and copy.goal_version == plan.goal_version:
+            return
+        await asyncio.sleep(COPY_POLL_SECONDS)
+    raise MigrationError(f"{source.endpoint}: {MOVING}")
 
 
 def read_layout(open_sources: Callable[[], ShardSources]) -> Layout | None:
@@ -98,7 +119,7 @@ def holding(home: Target, plan: Plan) -> Iterator[None]:
 
 
 class ShardLoader:
-    """Does what a Loader does for the parts of an RDB file, with one for each shard."""
+    """Does what a Loader does, with one for each shard. Commands must have passed ``check_slots``."""
 
     def __init__(self, loaders: dict[int, Loader], goal: bytes) -> None:
         self._loaders = loaders
@@ -108,7 +129,7 @@ class ShardLoader:
     expired = property(lambda self: sum(loader.expired for loader in self._loaders.values()))
     refused = property(lambda self: sum(loader.refused for loader in self._loaders.values()))
     libraries = property(lambda self: min(loader.libraries for loader in self._loaders.values()))
-    commands = 0
+    commands = property(lambda self: sum(loader.commands for loader in self._loaders.values()))
 
     def add(self, part: Part | list[Write]) -> None:
         """Send a part to the shards that it belongs to."""
@@ -121,6 +142,11 @@ class ShardLoader:
             case Library():
                 for loader in self._loaders.values():
                     loader.add(part)
+            case list():
+                for write in part:
+                    slot = slot_of_write(write.args)
+                    for number in self._loaders if slot == NO_SLOT else [self._goal[slot]]:
+                        self._loaders[number].add([write])
             case _:
                 self._loaders[HOME].add(part)
 

@@ -4,6 +4,9 @@ In the log: REDAN.IMPORT.KEYS and REDAN.IMPORT.PIECE <flags> <key_bytes_max> <va
 answer [number of expired keys, [[key, reason], …]]; and REDAN.IMPORT.RELEASE <slot>. The limits are arguments because
 nodes may have different settings.
 
+REDAN.IMPORT.REPLAY and its variant .GROWING have the arguments of a REDAN.EXEC, and take its place once the cluster is
+prepared for shards. Each command inside must be within one owned slot, but they need not all be in the same.
+
 With the flag HOLD, expiry times are held until RELEASE (commands/internal/held_deadlines).
 
 Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
@@ -18,7 +21,9 @@ from typing import Any, Final
 
 from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.nested import Variants, transaction_fields
 from kvservice.commands.generic.dump import BAD_FORMAT
+from kvservice.commands.internal import transactions
 from kvservice.commands.internal.held_deadlines import (
     HELD_SPAN_MS,
     HOLD_MS,
@@ -34,7 +39,7 @@ from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs
+from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs, CommandSpec, CommandTable
 from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.file import head_at, keys_in, string_bytes
@@ -44,6 +49,7 @@ from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
@@ -52,6 +58,7 @@ from replication.feature_level import CORRECTED_LEVEL
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
 RELEASE: Final = b"REDAN.IMPORT.RELEASE"
+REPLAY: Final = Variants(b"REDAN.IMPORT.REPLAY")
 REPLACE, HOLD, FIRST, LAST = 1, 2, 4, 8
 
 KEYS_MAX: Final = 10_000
@@ -246,6 +253,13 @@ def _extend(value: Collection, body: bytes, flags: int, level: int) -> bool:
     except BadPayload:
         return False
     return 0 < count == len(value)
+
+
+@command.derived
+def _replay_specs(table: CommandTable) -> list[CommandSpec]:
+    fields = transaction_fields(table, transactions.commands_in) | {"slot_keys": in_any_slots, "level": 3}
+    specs = REPLAY.specs(transactions.run, transactions.run_scripted, -2, group="transactions", **fields)
+    return [specs[REPLAY.writing], specs[REPLAY.growing]]
 
 
 @command.internal(RELEASE, 2, "write", level=2, checked_as=CheckedAs("restore", EVERY_KEY))

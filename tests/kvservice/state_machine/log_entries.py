@@ -267,6 +267,8 @@ class Entries:
                 [b"3", *limits[1:], b"\x16\x06fields\x02\x05\x01a\x01v\x00\x01b\x01v"],
             ])],
             "redan.import.piece": lambda: [b"REDAN.IMPORT.PIECE", b"13", *limits[1:], b"\x01\x02l2\x01\x01e"],
+            "redan.import.replay": lambda: self._exec(b"REDAN.IMPORT.REPLAY"),
+            "redan.import.replay.growing": lambda: self._exec(b"REDAN.IMPORT.REPLAY.GROWING"),
             "redan.import.release": lambda: [b"REDAN.IMPORT.RELEASE", b"%d" % pick([0, slot_of(b"fields")])],
             "redan.settings": lambda: [b"REDAN.SETTINGS", *pick([
                 [b"notify-keyspace-events", pick([b"", b"AKE"])], [b"set-max-listpack-entries", pick([b"", b"2"])],
