@@ -14,6 +14,7 @@ Guarantees: a period is never too short. A backup sees the plan only now and the
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -123,24 +124,37 @@ class ShardArchives:
             await archive.load()
         return archives
 
-    def latest_ms(self) -> int:
-        """Return the latest moment that the loaded archives can cover. ``check`` says whether they do."""
+    def latest_ms(self) -> int | None:
+        """Return the latest moment that the loaded archives cover on all shards; None if there is none."""
         assert self.history is not None
-        catalogs = [self.root.catalog, *(self.of(shard).catalog for shard in self.history.current)]
-        # More entries may have the time of the last one. A shard without a backup is needed only from its period on.
-        ends = [catalog.last_stamp_ms - 1 for catalog in catalogs if catalog.snapshots]
-        starts = [it.after_ms for it in self.history.periods if it.before_ms == FOREVER_MS and not self._has(it.shard)]
-        return min([self.history.known_ms, *ends, *starts])
+        spans = [span for archive in (self.root, *self._others.values()) for span in archive.catalog.spans()]
+        # More entries may have the time of the last one. A shard is needed only from its period on.
+        ends = {span.last_stamp_ms - 1 for span in spans} | {period.after_ms for period in self.history.periods}
+        for time_ms in sorted({self.history.known_ms, *ends}, reverse=True):
+            with suppress(UsageError):
+                self.check(time_ms)
+                return time_ms
+        return None
 
-    def _has(self, shard: ShardId) -> bool:
-        return bool(self.of(shard).catalog.snapshots)
+    @property
+    def is_only_root(self) -> bool:
+        """Whether shard 0 is known to have had all slots throughout its backups."""
+        history = self.history
+        return history is None or (not history.periods and self.root.catalog.last_stamp_ms <= history.known_ms)
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether some shard has a snapshot from after the latest moment of all."""
+        latest_ms = self.latest_ms() or 0
+        archives = (self.root, *self._others.values())
+        return any(snapshot.stamp_ms > latest_ms for archive in archives for snapshot in archive.catalog.snapshots)
 
     def check(self, time_ms: int) -> list[ShardId]:
         """Return all shards that a moment needs. Raise UsageError unless the loaded archives have them all."""
         assert self.history is not None
         shards = [(HOME, self.root.catalog.cluster_id), *self.history.needed_at(time_ms)]
         if time_ms > self.history.known_ms:
-            raise UsageError(f"{format_time(time_ms)} is after the end of the backup, {format_time(self.latest_ms())}")
+            raise UsageError(f"{format_time(time_ms)} is after the end of the last finished backup")
         for shard in shards:
             spans = self.of(shard).catalog.spans()
             if not any(span.snapshot.stamp_ms <= time_ms < span.last_stamp_ms for span in spans):
@@ -152,13 +166,20 @@ class ShardArchives:
             raise UsageError(f"a shard was replaced around {format_time(time_ms)}; choose an earlier or a later time")
         return shards
 
+    def kept(self, archive: Archive, keep: int) -> list[Snapshot]:
+        """Return the newest ``keep`` snapshots of a loaded archive, or more if the latest moment of all needs them."""
+        snapshots = archive.catalog.snapshots
+        if self.is_only_root:
+            return snapshots[-keep:]
+        latest_ms = self.latest_ms() or 0
+        return snapshots[-max(keep, 1 + sum(snapshot.stamp_ms > latest_ms for snapshot in snapshots)) :]
+
     async def prune(self, keep: int | None) -> list[Snapshot]:
-        """Prune the loaded archives, but never so that the latest moment of all shards is lost."""
-        assert self.history is not None
-        latest_ms, removed = self.latest_ms(), []
+        """Remove all but the ``kept`` snapshots of the loaded archives."""
+        removed: list[Snapshot] = []
         for archive in [self.root, *self._others.values()]:
-            later = sum(snapshot.stamp_ms > latest_ms for snapshot in (await archive.load()).snapshots)
-            removed += await archive.prune(keep and max(keep, later + 1))
+            await archive.load()
+            removed += await archive.prune(keep and max(keep, len(self.kept(archive, keep))))
         return removed
 
 

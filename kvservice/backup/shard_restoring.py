@@ -17,6 +17,7 @@ from typing import NamedTuple
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Moment
 from kvservice.backup.errors import UsageError
+from kvservice.backup.report import Report
 from kvservice.backup.shard_archive import ShardArchives
 from kvservice.backup.times import format_time
 from kvservice.state_machine.shard_plan import HOME
@@ -42,27 +43,36 @@ class Part(NamedTuple):
     """None if the plan, if there is one, stays as it is."""
 
 
-async def parts_of(root: Archive, choice: Choice, path: Path) -> list[Part]:
+async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) -> list[Part]:
     """Return what to restore from a loaded target; nothing if the chosen shard did not exist. Raises BackupError."""
     archives = ShardArchives(root)
-    others = await archives.load_others()
+    await archives.load_others()
     history, moment = archives.history, choice.moment
     if choice.is_alone:
         assert choice.shard is not None
         return [Part(choice.shard, newest_archive(archives, choice.shard, moment), moment, path, None)]
     if history is None:
         return [Part(HOME, root, moment, path, None)] if choice.shard in (None, HOME) else []
-    if not others:
+    if archives.is_only_root:
         return [Part(HOME, root, moment, path, os.urandom(16))] if choice.shard in (None, HOME) else []
     if moment is not None and not moment.is_time:
         raise UsageError("each shard has its own log, so an index names no moment of the cluster; use --to-time")
-    time_ms = archives.latest_ms() if moment is None else moment.value
+    if (latest_ms := archives.latest_ms()) is None:
+        raise UsageError(
+            "the target holds no finished backup of all shards; --shard with --alone restores a single one"
+        )
+    time_ms = latest_ms if moment is None else moment.value
     if choice.shard is not None and (moment is None or not choice.restore_id):
         raise UsageError(
             "shards that are restored one by one need the same --to-time and --restore-id; the latest time is "
-            + format_time(archives.latest_ms())
+            + format_time(latest_ms)
         )
-    shards = archives.check(time_ms)
+    try:
+        shards = archives.check(time_ms)
+    except UsageError as error:
+        raise UsageError(f"{error}; the latest time of all shards is {format_time(latest_ms)}") from None
+    if moment is None and archives.is_unfinished:
+        report.warn(f"the last backup has not finished on all shards, so this restores {format_time(time_ms)}")
     seed = b"%d %b" % (time_ms, os.fsencode(choice.restore_id) or os.urandom(16))
     is_split = choice.shard is None and len(shards) > 1
     return [

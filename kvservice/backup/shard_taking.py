@@ -5,8 +5,8 @@ than all snapshots → read the plan again, and repeat if it has other shards. W
 until a snapshot is due.
 
 Guarantees: after a finished round, one moment can be restored on all shards, and it has every write that was
-acknowledged before the round began. Old backups are removed only then. A shard that fails does not keep the others from
-being copied.
+acknowledged before the round began. Only then is it recorded in the shards, and are old backups removed. A shard that
+fails does not keep the others from being copied.
 Leaves to the caller: closing the sources.
 """
 
@@ -128,7 +128,13 @@ class ClusterBackup:
         if archives.history is None:
             await self._open_target()
         snapshots = self._snapshots()
-        history = await self._read_plan()
+        try:
+            history = await self._read_plan()
+        except NodeError:
+            # The others would purge the log that the next backup needs.
+            with suppress(NodeError):
+                await _all(self._backup_of(shard).advance() for shard in (await self._history()).current)
+            raise
         for _ in range(PLANS_MAX):
             shards, periods = [home, *history.current], history.periods
             await _all(self._backup_of(shard).advance() for shard in shards[1:])
@@ -139,7 +145,10 @@ class ClusterBackup:
                 break
         else:
             raise NodeError("the shards of the cluster keep changing")
-        archives.check(latest_ms := archives.latest_ms())
+        if (latest_ms := archives.latest_ms()) is None or latest_ms < floor_ms:
+            raise NodeError("the logs of the shards have no moment in common since this backup began")
+        # Only now, or the console and the alarms of one shard would show a backup that cannot be restored.
+        await _all(self._backup_of(shard).record() for shard in shards)
         if self._snapshots() != snapshots:
             for snapshot in await archives.prune(self._options.keep):
                 self._report.say(f"removed the snapshot of index {snapshot.index}")

@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from math import inf
 from time import monotonic, time
 from typing import Final
 
@@ -95,6 +96,11 @@ class Backup:
         self._sources.forget_failures()
         return await self._retrying(self._advance_on)
 
+    async def record(self) -> None:
+        """Record in the cluster what ``advance`` has archived, if that has a new snapshot or a record is due."""
+        if monotonic() > self._recorded_s + RECORD_SECONDS:
+            await self._retrying(self._record)
+
     async def _run_on(self, source: Source) -> None:
         await self._checked(source)
         await self._back_up(source)
@@ -103,12 +109,11 @@ class Backup:
 
     async def _advance_on(self, source: Source) -> None:
         if not self._has_backed_up or self._is_snapshot_due() or not await self._archive.has_newest_snapshot():
-            await self._back_up(source)
+            await self._back_up(source, records=False)
+            self._recorded_s = -inf
             return
         await source.begin()
         await self._catch_up(source)
-        if monotonic() > self._recorded_s + RECORD_SECONDS:
-            await self._record(source)
 
     async def _checked(self, source: Source) -> None:
         if self._check is not None:
@@ -161,7 +166,7 @@ class Backup:
             hint = "" if self._options.follow else " (--stale takes what it has)"
             raise NodeError(f"{source.status.node} is not ready: {', '.join(source.status.not_ready)}{hint}")
 
-    async def _back_up(self, source: Source) -> None:
+    async def _back_up(self, source: Source, *, records: bool = True) -> None:
         archive = self._archive
         await self.open_target()
         begin_index = None if self._options.is_stale else await source.begin()
@@ -174,7 +179,8 @@ class Backup:
             await self._copy_snapshot(source)
         await self._catch_up(source)
         await self._checked(source)
-        await self._record(source)
+        if records:
+            await self._record(source)
         self._has_backed_up, self._last_warning = True, ""
         for snapshot in await archive.prune(self._options.keep):
             self._report.say(f"removed the snapshot of index {snapshot.index}")

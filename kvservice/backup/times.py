@@ -49,7 +49,7 @@ def parse_duration(text: str) -> float:
 def parse_time(text: str, now: datetime) -> int:
     """Parse a time into milliseconds since 1970. ``now`` must have a time zone. Raises ValueError."""
     try:
-        moment = _moment(" ".join(bare(text).upper().split()), now)
+        moment = _moment(_words(text), now)
         first, second = ((moment.replace(fold=fold).astimezone(UTC) - _EPOCH) // _MILLISECOND for fold in (0, 1))
     except (ValueError, OverflowError):
         raise ValueError(
@@ -58,6 +58,16 @@ def parse_time(text: str, now: datetime) -> int:
     if first != second:
         raise ValueError("the change of summer time skips or repeats this local time; add an offset, such as +02:00")
     return first
+
+
+def is_absolute(text: str) -> bool:
+    """Return whether a time that ``parse_time`` accepts means the same on every machine, and on every day."""
+    first, second = (_moment(_words(text), _EPOCH + timedelta(days)) for days in (20_000, 20_002))
+    return first == second and first.tzinfo is not None
+
+
+def _words(text: str) -> str:
+    return " ".join(bare(text).upper().split())
 
 
 def _moment(text: str, now: datetime) -> datetime:

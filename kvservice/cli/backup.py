@@ -12,7 +12,7 @@ from typing import Annotated, Any, TypeVar
 
 import typer
 
-from kvservice.backup.times import parse_duration, parse_time
+from kvservice.backup.times import format_time, is_absolute, parse_duration, parse_time
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output
 from kvservice.cli.help_text import examples
@@ -141,6 +141,11 @@ def restore(
     moment = None if to_index is None else Moment(to_index)
     if to_time is not None:
         moment = Moment(_time("--to-time", to_time), is_time=True)
+        if shard is not None and not alone and not is_absolute(to_time):
+            refuse(
+                f"--to-time {to_time!r} depends on when or where the command runs, and all shards need the same "
+                f"moment; give each of them {format_time(moment.value)}"
+            )
     run(target, partial(restore_into, data_dir.expanduser(), name, Choice(moment, shard, alone, restore_id), if_empty))
 
 

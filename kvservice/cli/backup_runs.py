@@ -13,7 +13,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -144,7 +144,7 @@ async def restore_into(path: Path, name: str, choice: Choice, if_empty: bool, ar
         return
     await asyncio.to_thread(require_empty, path, RealDisk())
     await _load(archive)
-    parts = await parts_of(archive, choice, path)
+    parts = await parts_of(archive, choice, path, report)
     if not parts:
         report.say(f"the cluster had no shard {choice.shard} at that moment; nothing was restored")
     starts: list[str] = []
@@ -211,7 +211,7 @@ async def verify_all(archive: Archive, report: Report) -> None:
         _summarize(one.catalog, report)
     _summarize_shards(archives, report)
     _require_intact(archive, problems, report)
-    if not archive.catalog.snapshots or (len(each) > 1 and _latest(archives) is None):
+    if not archive.catalog.snapshots or not (archives.is_only_root or _latest(archives)):
         raise BackupError(f"{archive.store.target} holds no finished backup")
     report.say("all checksums match")
 
@@ -220,13 +220,13 @@ async def prune_to(keep: int, archive: Archive, report: Report) -> None:
     """Remove old backups, but only if the snapshots that remain are intact."""
     archives, each = await _load_all(archive)
     for _number, one in each:
-        for snapshot in one.catalog.snapshots[-keep:]:
+        for snapshot in archives.kept(one, keep):
             try:
                 async for _part in one.read_snapshot(snapshot):
                     pass
             except DamageError as error:
                 raise DamageError(f"{error}; nothing was removed") from None
-    for snapshot in await (archives if len(each) > 1 else archive).prune(keep):
+    for snapshot in await archives.prune(keep):
         report.say(f"removed the snapshot of index {snapshot.index}")
     _summarize(archive.catalog, report)
     _summarize_shards(archives, report)
@@ -270,16 +270,16 @@ def _of_shard(number: int, text: str) -> str:
 
 def _latest(archives: ShardArchives) -> str | None:
     """Return the latest moment that can be restored on all shards."""
-    with suppress(UsageError):
-        archives.check(archives.latest_ms())
-        return format_time(archives.latest_ms())
-    return None
+    latest_ms = archives.latest_ms()
+    return None if latest_ms is None else format_time(latest_ms)
 
 
 def _summarize_shards(archives: ShardArchives, report: Report) -> None:
     if archives.history is not None:
         latest = _latest(archives)
-        report.say(f"restorable on all shards: {'not the latest moment' if latest is None else 'up to ' + latest}")
+        report.say(f"restorable on all shards: {'nothing' if latest is None else 'up to ' + latest}")
+        if archives.is_unfinished:
+            report.say("unfinished: the last backup, which only some shards have")
 
 
 def _summarize(catalog: Catalog, report: Report) -> None:

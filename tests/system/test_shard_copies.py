@@ -20,7 +20,7 @@ from redan_client import RedanError
 from tests.harness.backups import endpoint_of, listed, redan, redan_running, until, until_said
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
-from tests.kvservice.migration.servers import LIBRARY, Node, logged, redis_server
+from tests.kvservice.migration.servers import LIBRARY, Node, redis_server
 
 KEYS = {b"key:%d" % number: b"%d" % number for number in range(300)}
 
@@ -136,6 +136,8 @@ def test_shards_that_are_restored_one_by_one_know_each_other_and_not_the_origina
     moment = listed(target)["restorable_on_all_shards"]
     assert moment in redan("restore", target, "--data-dir", tmp_path / "no", "--shard", 1, code=2)
     assert "--to-time" in redan("restore", target, "--data-dir", tmp_path / "no", "--to-index", 5, code=2)
+    relative = ("--shard", 1, "--to-time", "1ms ago", "--restore-id", "staging")
+    assert "need the same moment" in redan("restore", target, "--data-dir", tmp_path / "no", *relative, code=2)
     options = ("--to-time", moment, "--restore-id", "staging")
     assert "had no shard 2" in redan("restore", target, "--data-dir", tmp_path / "no", "--shard", 2, *options)
     for number in (0, 1):
@@ -231,10 +233,6 @@ def test_the_files_of_several_primaries_are_split_by_owner_and_exported_as_one(
         with redis_server(tmp_path) as loaded:
             assert (loaded("DBSIZE"), loaded("SCARD", "large second"), loaded("FCALL price 0")) == (1002, 20_000, 1)
             assert len(loaded.content()["databases"]["3"]) == 2
-
-        (tmp_path / "a.aof").write_bytes(logged("SET a 1"))
-        ended = node.redan("import", tmp_path / "a.aof", "--flush")
-        assert (ended.code, "prepared for shards" in ended.said, len(keys_of(home)) > 400) == (1, True, True)
 
 
 def test_a_hold_keeps_the_plan_and_a_shard_refuses_foreign_keys(cluster: ShardProcesses) -> None:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvservice.backup.times import format_time, parse_duration, parse_time
+from kvservice.backup.times import format_time, is_absolute, parse_duration, parse_time
 
 NOW = datetime(2026, 3, 1, 10, 0, tzinfo=UTC)
 
@@ -61,3 +61,8 @@ def test_a_duration_is_above_zero_and_in_seconds_by_default() -> None:
     for text in ("0", "-1s", "nan", "3 months", ""):
         with pytest.raises(ValueError, match="above zero"):
             parse_duration(text)
+
+
+def test_only_a_time_with_a_date_and_a_zone_is_absolute() -> None:
+    assert all(map(is_absolute, ("2026-03-01T08:30:00Z", "2026-03-01 09:30 +01:00", "1772375400")))
+    assert not any(map(is_absolute, ("10m ago", "-1h", "9:30", "08:30 utc", "yesterday 08:30Z", "2026-03-01 09:30")))
