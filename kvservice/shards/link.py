@@ -12,7 +12,7 @@ import msgspec
 
 from kvservice.shards.transport import Stream
 
-GREETING, REFUSAL, PING, REPORT, CLAIMS, PLAN, CALL, ANSWER, PUBLISHED = range(9)
+GREETING, REFUSAL, PING, REPORT, CLAIMS, PLAN, CALL, ANSWER, PUBLISHED, REPLACED = range(10)
 UNNUMBERED: Final = -1
 
 

@@ -22,7 +22,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import Busy
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.shards.link import GREETING, PING, REFUSAL, Greeting, Link
+from kvservice.shards.link import GREETING, PING, REFUSAL, REPLACED, Greeting, Link
 from kvservice.shards.transport import Stream, Transport
 from kvservice.state_machine.shard_plan import HOME, ShardState
 
@@ -78,6 +78,8 @@ class Links:
         self.registration: Callable[[int], list[bytes]] = lambda _number: [REGISTER]
         """Returns how the command begins that registers a new cluster under a number."""
         self.on_opened: list[Callable[[Link], None]] = []
+        self.on_replaced: Handler = lambda _link, _plan: None
+        """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
 
     def to(self, number: int) -> Link | None:
         """Return the open link to another shard, or None."""
@@ -173,6 +175,8 @@ class Links:
         if link.is_open:
             if (handler := self._handlers.get(topic)) is not None:
                 handler(link, payload)
+        elif topic == REPLACED and not link.is_inbound:
+            self.on_replaced(link, payload)
         elif topic == REFUSAL and not link.is_inbound:
             link.close(payload.decode(errors="replace"))
         elif topic == GREETING and not link.name:
@@ -253,6 +257,10 @@ class Links:
 
     def _greeted(self, link: Link, greeting: Greeting) -> None:
         link.shard, link.cluster_id, link.name = greeting.number, greeting.cluster_id, greeting.name
+        plan, knows_this_shard = self._map.plan, greeting.expected_cluster_id == self._node.group.cluster_id
+        if plan is not None and knows_this_shard and plan.shard(link.shard) and not self._is_planned(link):
+            # Also while this node does not serve: a dialer that starts takes any refusal for its answer.
+            link.send(REPLACED, plan.encode())
         if problem := self._problem_with(greeting):
             link.send(REFUSAL, problem.encode())
         elif self._is_planned(link):

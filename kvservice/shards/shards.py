@@ -14,6 +14,8 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
+from kvservice.shards.fencing import Fencing
+from kvservice.shards.link import Link
 from kvservice.shards.links import Links
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
@@ -41,6 +43,8 @@ class Shards:
         """Called ten times a second while there is a plan."""
         self.links = links = Links(replica, transport)
         self.calls = Calls(replica, links)
+        self._fencing = Fencing(replica)
+        links.on_replaced = self._replaced
         self._reports = Reports(replica, links)
         self._planning = Planning(replica, links, self.calls)
         self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
@@ -57,9 +61,12 @@ class Shards:
         self._no_plan = ShardUnreachable(f"shard {number} has no plan yet; it waits for shard {HOME}")
         self._wrong_data = ShardUnreachable(f"the node was started as shard {number}, but has the data of another")
         self._not_adopted = ShardUnreachable(
-            f"shard {number} was recovered or restored alone, and serves only after `redan ctl shard adopt`"
+            f"the plan has another cluster as shard {number}: this one was replaced, or it was recovered or restored "
+            "alone and serves only after `redan ctl shard adopt`"
         )
+        self._starting = ShardUnreachable("the node has just started, and first tries to reach the other shards")
         self._table.on_change.append(self._table_changed)
+        replica.this_node.shard_map.on_change.append(self._map_changed)
 
     @property
     def refusal(self) -> RedanError | None:
@@ -71,11 +78,14 @@ class Shards:
             return self._wrong_data
         own = self._table.plan.shard(number)
         is_adopted = own is None or own.cluster_id == self._replica.this_node.group.cluster_id
-        return None if is_adopted else self._not_adopted
+        if not is_adopted or self._fencing.is_replaced:
+            return self._not_adopted
+        return self._starting if self._fencing.is_waiting() else None
 
     def start(self) -> None:
         """Begin to take part."""
         self.links.is_running = True
+        self._fencing.start()
         self._update_refusal()
         if self._is_needed:
             self.links.follow_plan()
@@ -98,12 +108,20 @@ class Shards:
             self._is_update_due = True
             self._replica.timers.soon(self._update)
 
+    def _map_changed(self) -> None:
+        if self._replica.status.refusal is self._starting:
+            self._update_refusal()
+
+    def _replaced(self, link: Link, plan: bytes) -> None:
+        self._fencing.shown(link, plan)
+        self._update_refusal()
+
     def _waiting_changed(self) -> None:
         self._replica.this_node.shard_map.waiting = self.mover.waiting_for
 
     def _update_refusal(self) -> None:
         status = self._replica.status
-        if status.refusal in (None, self._no_plan, self._wrong_data, self._not_adopted):
+        if status.refusal in (None, self._no_plan, self._wrong_data, self._not_adopted, self._starting):
             status.refusal = self.refusal
 
     def _update(self) -> None:
@@ -126,8 +144,9 @@ class Shards:
         if not self._is_ticking:
             return
         self._replica.timers.after(TICK_SECONDS, self._tick)
-        self._update_refusal()
         self.links.tick()
+        self._fencing.tick()
+        self._update_refusal()
         self._reports.tick()
         self._planning.check()
         for act in self.each_tick if self._table.plan is not None else ():

@@ -1,0 +1,86 @@
+"""A shard stops serving when it learns that another has been adopted in its place, and only then."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from kvservice.commands.internal.shard_copies import ADOPT, VERSION_STEP
+from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.protocol.reply import OK
+from kvservice.state_machine.shard_plan import Plan
+from tests.kvservice.fake_node import texts
+from tests.kvservice.shards.fake_shards import Network, Node
+
+
+@pytest.fixture
+def network() -> Network:
+    """Shard 1 has the slot of the key k."""
+    network = Network()
+    network.prepare()
+    network.add(1, "one", "b:1")
+    network.run(1)
+    network.set_goal(bytes(slot == slot_of(b"k") for slot in range(SLOTS)), 0, 1)
+    network.run(3)
+    assert network.nodes["b:1"].say("SET k 1", 0.1) == [OK]
+    return network
+
+
+def naming(plan: Plan, cluster_id: str, steps: int) -> Plan:
+    shards = (plan.shards[0], replace(plan.shards[1], cluster_id=cluster_id, peer_addresses=("d:1",)))
+    return replace(plan, version=plan.version + steps * VERSION_STEP, shards=shards)
+
+
+def adopt(node: Node, plan: Plan) -> None:
+    node.ask(ADOPT, b"%d" % node.table.plan.version, plan.encode())
+
+
+def restart(node: Node) -> None:
+    node.shards.stop()
+    node.network.settle()
+    node.map.problems.clear()
+    node.shards.start()
+
+
+def test_a_shard_that_was_cut_off_stops_once_it_reaches_another_and_keeps_that_in_its_log(network: Network) -> None:
+    old = network.nodes["b:1"]
+    network.silent.add("a:1")
+    adopt(network.home, plan := naming(old.table.plan, "new", 1))
+    assert old.say("SET k 2", 5) == [OK]
+    network.silent.clear()
+    network.run(5)
+    assert "was replaced" in texts(old.say("SET k 3", 0.1))[0]
+    assert old.table.plan == plan
+    # The operator may still choose the old shard after all.
+    for node in (network.home, old):
+        adopt(node, naming(plan, "one", 1))
+    assert old.say("GET k", 0.1) == [b"2"]
+
+
+def test_a_follower_stops_before_its_leader_has_written_the_plan(network: Network) -> None:
+    old = network.nodes["b:1"]
+    before, old.node.is_leader = old.table.plan, False
+    adopt(network.home, naming(before, "new", 1))
+    network.run(2)
+    assert ("was replaced" in old.replica.status.refusal.text, old.table.plan) == (True, before)
+
+
+def test_an_older_plan_does_not_stop_the_shard_that_was_adopted(network: Network) -> None:
+    one = network.nodes["b:1"]
+    plan = one.table.plan
+    adopt(one, naming(plan, "one", 2))
+    adopt(network.home, naming(plan, "lost", 1))
+    assert one.say("SET k 2", 3) == one.say("SET k 3", 0.1) == [OK]
+
+
+@pytest.mark.parametrize("other", ["answers", "is silent", "is down"])
+def test_a_node_that_starts_serves_once_it_has_tried_the_other_shards(network: Network, other: str) -> None:
+    one = network.nodes["b:1"]
+    if other == "is silent":
+        network.silent.add("a:1")
+    if other == "is down":
+        network.nodes.pop("a:1").shards.stop()
+    restart(one)
+    assert "has just started" in one.replica.status.refusal.text
+    network.run({"answers": 0, "is down": 0.1, "is silent": 3.2}[other])
+    assert one.say("SET k 2", 0.1) == [OK]
