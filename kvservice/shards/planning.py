@@ -5,7 +5,7 @@ own log.
 
 Guarantees: the plan is done only when every shard that may own slots has reported that it is at this very goal. A
 report may be old, but a shard that has a slot under a goal keeps it for as long as that goal stands. It may
-have passed on a late parcel since, so a leaving shard is then asked whether its outbox is empty. Unless clocks are
+have passed on a late parcel since, so each shard is then asked whether its outbox is empty. Unless clocks are
 further apart than SKEW_MS_MAX, the entries here are stamped no earlier than what caused them, so that a restore of all
 shards to one time has no effect without its cause.
 Leaves to the caller: calling ``check`` ten times a second, and after the table has changed.
@@ -27,7 +27,7 @@ from kvservice.protocol.table import Args
 from kvservice.shards.calls import Calls
 from kvservice.shards.link import PLAN, Link
 from kvservice.shards.links import Links
-from kvservice.state_machine.shard_plan import HOME, Plan, ShardState
+from kvservice.state_machine.shard_plan import HOME, Plan
 
 RETRY_SECONDS: Final = 0.5
 SKEW_MS_MAX: Final = 1000
@@ -53,7 +53,7 @@ class Planning:
         self._reached = 0, 0
         """The last goal version that all shards have reached, and the latest of their times then."""
         self._unconfirmed: list[int] = []
-        """The leaving shards that have not confirmed an empty outbox since."""
+        """The other shards that have not confirmed an empty outbox since."""
         self._in_flight: set[bytes] = set()
         """The names of the commands that were sent and not answered, or that failed a moment ago."""
         self._logged = ""
@@ -79,14 +79,14 @@ class Planning:
             if self._reached[0] != plan.goal_version:
                 stamps = [report.stamp_ms for report in self._map.reports.values()]
                 self._reached = plan.goal_version, max(stamps, default=0)
-                self._unconfirmed = [shard.number for shard in plan.shards if shard.state is ShardState.LEAVING]
+                self._unconfirmed = [it.number for it in plan.shards if it.may_own and it.number != HOME]
             if self._unconfirmed:
                 self._confirm(plan.goal_version, self._unconfirmed[0])
             else:
                 self._ask_after(self._reached[1], [DONE, b"%d" % plan.goal_version])
 
     def _confirm(self, goal_version: int, shard: int) -> None:
-        """Ask whether a leaving shard's outbox is empty. A parcel that outlasts its target could be loaded again."""
+        """Ask whether a shard's outbox is empty. A parcel that outlasts its target could be loaded again."""
 
         def answered(replies: list[Any]) -> None:
             match replies:
@@ -94,6 +94,7 @@ class Planning:
                     self._reached = goal_version, max(self._reached[1], stamp_ms)
                     self._unconfirmed.remove(shard)
                     self._in_flight.discard(SETTLED)
+                    self._replica.timers.soon(self.check)
                 case _:
                     self._replica.timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(SETTLED))
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from random import Random
+from urllib.request import urlopen
 
 import grpc
+import redis
 
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.parcels import CHUNK_BYTES
@@ -150,6 +152,37 @@ def test_a_slot_of_50_megabytes_arrives_and_is_read_through_the_relay(tmp_path):
         move(cluster, "a", source, "--allow-pause")
         assert cluster[1]["n1"].client().info("keyspace")["db0"]["keys"] == 10_002
         assert (client.get("a") == value, len(client.hgetall("{a}hash"))) == (True, 10_000)
+
+
+def has_report_of(node, name):
+    host, port = node.addresses["admin"]
+    with urlopen(f"http://{host}:{port}/v1/cluster", timeout=TIMEOUT_S) as answer:
+        return any(member["name"] == name and member["version"] for member in json.load(answer)["members"])
+
+
+def test_a_move_waits_for_the_settings_of_every_member_and_stops_one_that_it_could_not_ask(tmp_path):
+    with ShardProcesses(tmp_path) as cluster:
+        cluster.prepare()
+        cluster.start(1)
+        source, target = cluster[0]["n1"], cluster[1]
+        with redis.Redis(port=source.addresses["resp"][1], db=5) as client:
+            client.set("a", 1)
+
+        def listed():
+            return json.loads(cluster.shard_ctl("list", "-o", "json", at=source))
+
+        learner = target.joining("n2", "--databases", "4").start()
+        target.until(lambda: has_report_of(target["n1"], "n2"), "the report of the learner")
+        cluster.shard_ctl("move", str(slot_of(b"a")), "--to", "1", "--no-wait")
+        target.until(lambda: "shard 1 has 4 databases" in listed()["shards"][0]["problem"], "the reason")
+
+        learner.kill()
+        target["n1"].kill()
+        target["n1"].start()
+        target.until(lambda: listed()["is_done"], "the plan to be done")
+        learner.launch()
+        assert learner.wait() != 0
+        assert "start with --databases 6 or more" in learner.log_path.read_text()
 
 
 def test_a_shard_that_was_never_added_can_be_removed_after_it_has_stopped(tmp_path):
