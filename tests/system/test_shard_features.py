@@ -46,6 +46,8 @@ def http(cluster, method, path, body=None):
 
 def move(cluster, tag, target):
     cluster.shard_ctl("move", str(slot_of(tag.encode())), "--to", str(target))
+    # A shard refuses KEYS until its own copy of the plan is done.
+    cluster[1].until(lambda: "is done" in cluster.shard_ctl("list", at=cluster[1]["n1"]), "shard 1 to know it")
 
 
 @pytest.mark.parametrize(
