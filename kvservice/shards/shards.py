@@ -58,7 +58,10 @@ class Shards:
         self._followed: Plan | None = None
         self._is_ticking = self._is_update_due = False
         number = replica.config.shard
-        self._no_plan = ShardUnreachable(f"shard {number} has no plan yet; it waits for shard {HOME}")
+        self._no_plan = ShardUnreachable(
+            f"shard {number} has no plan yet; it waits for shard {HOME}. If that lasts, see this node's log: `home` "
+            f"must be peer addresses of shard {HOME}, and a new shard must be empty"
+        )
         self._wrong_data = ShardUnreachable(f"the node was started as shard {number}, but has the data of another")
         self._not_adopted = ShardUnreachable(
             f"the plan has another cluster as shard {number}: this one was replaced, or it was recovered or restored "

@@ -48,7 +48,10 @@ def test_a_cluster_without_a_plan_sets_no_timer_and_dials_nobody() -> None:
 def test_a_new_shard_serves_nothing_until_shard_0_is_prepared() -> None:
     network = Network()
     new = network.add(1, "one", "b:1")
-    assert texts(new.say("SET k v", 3)) == ["CLUSTERDOWN shard 1 has no plan yet; it waits for shard 0"]
+    assert texts(new.say("SET k v", 3)) == [
+        "CLUSTERDOWN shard 1 has no plan yet; it waits for shard 0. If that lasts, see this node's log: `home` must be "
+        "peer addresses of shard 0, and a new shard must be empty"
+    ]
     assert "shard prepare" in new.map.problems[0]
     network.prepare()
     network.run(2)
