@@ -145,6 +145,12 @@ async def restore_into(path: Path, name: str, choice: Choice, if_empty: bool, ar
     await asyncio.to_thread(require_empty, path, RealDisk())
     await _load(archive)
     parts = await parts_of(archive, choice, path, report)
+    # The node that starts on DIR next would find no data there, and would begin an empty cluster.
+    if if_empty and len(parts) > 1:
+        raise UsageError(
+            f"the backup has {len(parts)} shards, and --if-empty fills the directory of one node; give --shard, or set "
+            "`shards` in the Helm chart"
+        )
     if not parts:
         report.say(f"the cluster had no shard {choice.shard} at that moment; nothing was restored")
     starts: list[str] = []

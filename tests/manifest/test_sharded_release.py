@@ -107,6 +107,10 @@ def test_a_new_release_has_two_shards_and_another_begins_from_its_backup(tmp_pat
         said = namespace.run(pods, one("CronJob", *OPTIONS, ends="-backup")).stdout
     [moment] = re.findall(r"restorable on all shards: .*up to (\S+)", said)
     restoring = ("--set", f"restore.existingClaim=keys-redan-backup,restore.toTime={moment}")
+    with pytest.raises(AssertionError, match="the backup has 2 shards"):
+        namespace.run(
+            pods, one("StatefulSet", *ONE_SHARD, *restoring) | {"metadata": {"name": "empty"}}, "initContainers"
+        )
     with installed(tmp_path / "restored", namespace, *restoring) as pods:
         assert_every_pod_serves_every_key(pods)
 
