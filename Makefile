@@ -36,6 +36,8 @@ MINUTES ?= 60
 SEED ?= 1000
 RUNS ?= 1000
 HOURS ?= 0.1
+# Runs with three shards, each of which takes many times as long.
+SHARD_RUNS ?= 40
 
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
@@ -249,6 +251,7 @@ nightly: test-all bench-tools ## Also all tests without compiled modules, long s
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 	$(MAKE) pytest-python
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
+	$(BIN)/redan simulate --seed $(SEED) --runs $(SHARD_RUNS) --hours $(HOURS) --shards 3
 	$(BIN)/python -m tests.simulation.planted_bugs
 	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
 	$(MAKE) test-kubernetes

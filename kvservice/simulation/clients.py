@@ -119,6 +119,8 @@ class Client:
     """A client that reads and writes the ledger's keys. The other simulated clients subclass it."""
 
     timeout_us = TIMEOUT_US
+    db = 0
+    """The database that its connections have selected."""
 
     def __init__(
         self,
@@ -149,6 +151,11 @@ class Client:
         self._asks = 0
         """Numbers the scheduled requests, so that only the newest one is sent."""
         self._later()
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether replies are outstanding."""
+        return self._is_waiting
 
     # ---- sending
 
@@ -238,6 +245,7 @@ class Client:
         if not self._server.is_listening:
             return False
         self._session = self._server.connect(self)
+        self._session.db = self.db
         return True
 
     def _arrive(self, session: ClientSession, data: bytes) -> None:

@@ -39,7 +39,7 @@ class Conditions(NamedTuple):
     field_clients: int = 0
     """The number of clients that use hashes with expiring fields."""
     shards: int = 1
-    """With more than one, the run has clients of its own, and ``faults`` may name those of simulation/sharded_world."""
+    """With more than one, the clients are those of simulation/shard_workloads, and there are more faults."""
     evicts: bool = False
     """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Final, cast
 
@@ -47,9 +48,9 @@ class Shared:
         """How often XACK was sent for each id."""
         self.confirmed: set[bytes] = set()
 
-    def check(self, machine: Machine) -> str:
+    def check(self, machine: Machine, db: int) -> str:
         """Check the stream in the converged state; return the problem, or ""."""
-        stream = machine.databases[0].get(KEY)
+        stream = machine.databases[db].get(KEY)
         group = stream.groups.get(GROUP) if isinstance(stream, Stream) else None
         if not isinstance(stream, Stream) or group is None:
             return "the stream or its group is lost" if self.added else ""
@@ -171,6 +172,6 @@ def consumer_clients(
 
 def check_stream(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the stream's state stays wrong although all faults have healed."""
-    shared = next((client.shared for client in clients if isinstance(client, Consumer)), None)
-    if shared is not None:
-        settle("stream", shared.check, clock, machine)
+    consumer = next((client for client in clients if isinstance(client, Consumer)), None)
+    if consumer is not None:
+        settle("stream", partial(consumer.shared.check, db=consumer.db), clock, machine)

@@ -93,7 +93,7 @@ def field_command(random: Random, key: bytes, ttl_ms: int, now_ms: int, value: C
                 [b"HINCRBYFLOAT", key, names[0], b"2"],
                 [b"HDEL", key, *names[:2]],
                 [b"PEXPIRE", key, b"%d" % (1 + 3 * ttl_ms)],
-                [b"COPY", key, b"timed copy", b"REPLACE"],
+                [b"COPY", key, key[: key.find(b"}") + 1] + b"timed copy", b"REPLACE"],
                 [random.choice((b"PERSIST", b"DEL")), key],
             ]
         )
@@ -152,8 +152,10 @@ class Call(NamedTuple):
 class Hashes:
     """The hashes of a run and their histories."""
 
-    def __init__(self, timeline: Timeline) -> None:
+    def __init__(self, timeline: Timeline, tag: bytes) -> None:
         self.timeline = timeline
+        self.tag = tag
+        """The hash tag of all keys; empty without shards."""
         self.checked = 0
         """The number of operations in the histories that were found linearizable."""
         self.undecided = 0
@@ -175,7 +177,7 @@ class Hashes:
         """Return one of the hashes that take more operations."""
         self._open = [record for record in self._open if self.takes(record)]
         while len(self._open) < OPEN_KEYS:
-            key = b"timed:%d:" % next(self._numbers)
+            key = self.tag + b"timed:%d:" % next(self._numbers)
             self.records[key] = Record(key)
             self._open.append(self.records[key])
         return random.choice(self._open)
@@ -186,7 +188,7 @@ class Hashes:
         return record.taken < OPERATIONS and record.uncertain < UNCERTAIN_MAX
 
     def _applied(self, entry: Entry) -> None:
-        self._named = set(KEY.findall(entry.payload))
+        self._named = {self.tag + name for name in KEY.findall(entry.payload)}
         for key, record in self.records.items():
             # Without a client that waits, an entry matters only if it may hold a write whose outcome is unknown.
             if record.waiting or key in self._named:
@@ -318,7 +320,8 @@ class FieldClient(Client):
         call = self._call(record, 3)
         if draw < 0.8:
             return self._transaction(call)
-        return self._expect([[b"EVAL", COMMANDS, b"0", *arguments_for(call.commands)]], Expected("several", call))
+        keys = [b"1", record.key] if self.hashes.tag else [b"0"]
+        return self._expect([[b"EVAL", COMMANDS, *keys, *arguments_for(call.commands)]], Expected("several", call))
 
     def _call(self, record: Record, length: int) -> Call:
         random, timeline, pause_ms = self._random, self.hashes.timeline, 1 + self._pause_us // 1000
@@ -383,11 +386,12 @@ def field_clients(
     ledger: Ledger,
     servers: Callable[[], list[Server]],
     pause_us: int,
+    tag: bytes = b"",
 ) -> list[Client]:
     """Return ``count`` clients that share hashes with expiring fields."""
     if not count:
         return []
-    hashes = Hashes(timeline)
+    hashes = Hashes(timeline, tag)
     return [
         FieldClient(f"h{at}", clock, Random(f"{seed} h{at}"), ledger, servers, pause_us, hashes) for at in range(count)
     ]
@@ -413,7 +417,7 @@ def check_fields(clients: Sequence[Client], clock: VirtualClock, machine: Callab
 
 def _overdue(stamp_ms: int, machine: Machine) -> str:
     """Return a key that still stores a field which had expired at a timestamp, or ""."""
-    for values in machine.databases[0].values:
+    for values in chain.from_iterable(database.values for database in machine.databases):
         for key, value in values.items():
             if isinstance(value, ExpiringHash) and any(
                 0 < deadline_ms <= stamp_ms for *_, deadline_ms in value.items()

@@ -67,6 +67,8 @@ class Locker(Client):
     """A client that takes locks."""
 
     register: Register
+    tag = b""
+    """Begins the keys that are used with leases and tokens."""
     _lease = 0
     _asked: Sequence[bytes] = ()
     """The last command sent."""
@@ -98,11 +100,11 @@ class Locker(Client):
         kind = random.random()
         if kind < 0.3 and token:
             text = b"%d" % token
-            return [GROWING, b"1", HELD, held, text, b"1", b"3", b"GETSET", b"by " + held, text]
+            return [GROWING, b"1", HELD, held, text, b"1", b"3", b"GETSET", self.tag + b"by " + held, text]
         if kind < 0.55:
             return [leases.KEEP, lease]
         if kind < 0.65:
-            return [leases.SET, lease, b"{c}%d" % random.randrange(8), self.name.encode()]
+            return [leases.SET, lease, self.tag + b"{c}%d" % random.randrange(8), self.name.encode()]
         if kind < 0.75 and token:
             return [locks.UNLOCK, held, lease]
         if kind < 0.77:
@@ -145,13 +147,19 @@ class Locker(Client):
 
 
 def locking_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
+    count: int,
+    seed: int,
+    clock: VirtualClock,
+    ledger: Ledger,
+    servers: Callable[[], list[Server]],
+    pause_us: int,
+    tag: bytes = b"",
 ) -> list[Client]:
     """Return ``count`` clients that take locks."""
     register = Register()
     lockers = [Locker(f"k{at}", clock, Random(f"{seed} k{at}"), ledger, servers, pause_us) for at in range(count)]
     for locker in lockers:
-        locker.register = register
+        locker.register, locker.tag = register, tag
     return [*lockers]
 
 

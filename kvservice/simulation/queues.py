@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Final, cast
 
@@ -48,9 +49,9 @@ class Queue:
         self.excused = 0
         """How many elements may be lost, because of pops whose outcome is unknown."""
 
-    def check(self, machine: Machine) -> str:
+    def check(self, machine: Machine, db: int) -> str:
         """Check the list in the converged state; return the problem, or ""."""
-        value = machine.databases[0].get(self.key)
+        value = machine.databases[db].get(self.key)
         left = value.items() if isinstance(value, List) else []
         lost = self.pushed - self.taken.keys() - set(left)
         if len(lost) > self.excused:
@@ -172,14 +173,14 @@ def queue_clients(
 
 def check_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if a list's state stays wrong although all faults have healed."""
-    queue = next((client.queue for client in clients if isinstance(client, Taker)), None)
-    if queue is not None:
-        settle("queue", queue.check, clock, machine)
+    taker = next((client for client in clients if isinstance(client, Taker)), None)
+    if taker is not None:
+        settle("queue", partial(taker.queue.check, db=taker.db), clock, machine)
     workers = [client for client in clients if isinstance(client, Worker)]
     if workers:
         for worker in workers:
             worker.stop_waiting()
-        settle("jobs", workers[0].queue.check, clock, machine)
+        settle("jobs", partial(workers[0].queue.check, db=workers[0].db), clock, machine)
 
 
 def settle(

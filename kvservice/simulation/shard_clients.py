@@ -54,7 +54,10 @@ class DeclaringScripter(Scripter):
 
 
 class Repeater(Client):
-    """A client that increments counters of its own under request ids, and checks the order of its pipelines."""
+    """A client that increments counters under request ids, and checks the order of its pipelines.
+
+    Each needs a database of its own, because the counters of all have the same names.
+    """
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class Repeater(Client):
         count = self._counts[tag]
         value = self._random.randint(1, count) if count and draw < 0.6 else count + 1
         self._increment = tag, value
-        return [(None, [GROWING, b"%b%b %d" % (tag, name, value), b"INCR", tag + name])]
+        return [(None, [GROWING, b"%b%b %d" % (tag, name, value), b"INCR", tag + b"counter"])]
 
     def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         """Check a reply; return False if the client should try another node."""

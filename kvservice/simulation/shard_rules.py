@@ -2,12 +2,12 @@
 
     one owner        at most one shard owns a slot
     no slot is lost  a slot without an owner is in an outbox, for a shard that has not taken it yet
-    only own keys    a shard stores keys only in slots that it owns
+    only own keys    a shard stores keys only in slots that it owns, and no client is blocked there on any other
     epochs rise      no shard lowers the epoch of a slot, or takes a slot without raising it
     target has plan  slots are given only to a shard that has the same goal or a later one, and would not give them back
     plan is done     only when every shard owns exactly its goal, and has an empty outbox
-    time of a move   the timestamps of giving, taking and forgetting a parcel do not decrease, so that the logs of all
-                     shards, cut at any one time, have each slot once
+    restore          the first two also hold if the logs of all shards are cut at any one timestamp, so a restore has
+                     each key once. Unless clocks are set, the plan at that time also names every shard that has slots
 
 Guarantees: a violation raises `RuleBroken` in the entry that causes it.
 Leaves to the caller: naming the slots that clients use.
@@ -15,18 +15,22 @@ Leaves to the caller: naming the slots that clients use.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from operator import lt
 from typing import Final, NamedTuple
 
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.shards import ShardTable
 
 EVERY_SLOT: Final = int.from_bytes(b"\1" * SLOTS, "little")
 """A set of slots is an integer with a byte for each slot."""
+HISTORY: Final = 40
+"""How many states of each shard are kept for restores."""
 
 
 class Outbox(NamedTuple):
@@ -54,6 +58,29 @@ def _first_of(slots: int) -> int:
     return (slots & -slots).bit_length() // 8
 
 
+def _on_their_way(shards: Sequence[Ownership]) -> list[Outbox]:
+    outboxes = [shard.outbox for shard in shards if shard.outbox is not None]
+    return [outbox for outbox in outboxes if shards[outbox.target].epochs[outbox.slots[0]] < outbox.epoch]
+
+
+def _check_owners(shards: Sequence[Ownership]) -> None:
+    held = 0
+    for slots in [shard.owned for shard in shards] + [_set_of(outbox.slots) for outbox in _on_their_way(shards)]:
+        if held & slots:
+            raise RuleBroken("one owner", f"slot {_first_of(held & slots)} is there twice")
+        held |= slots
+    if held != EVERY_SLOT:
+        raise RuleBroken("no slot is lost", f"no shard has slot {_first_of(held ^ EVERY_SLOT)}")
+
+
+def _check_planned(shards: Sequence[Ownership]) -> None:
+    plan = shards[HOME].plan
+    planned = {HOME} if plan is None else {shard.number for shard in plan.shards if shard.may_own}
+    holders = {number for number, shard in enumerate(shards) if shard.owned or shard.outbox}
+    if missing := (holders | {outbox.target for outbox in _on_their_way(shards)}) - planned:
+        raise RuleBroken("plan names the owners", f"shard {min(missing)} has slots")
+
+
 class ShardRules:
     """Checks the invariants of one run."""
 
@@ -61,11 +88,22 @@ class ShardRules:
         self.shards = [Ownership(None, EVERY_SLOT * (number == HOME), [0] * SLOTS, None) for number in range(count)]
         self.moves = 0
         """The number of parcels that have arrived."""
-        self._used_slots = used_slots
+        self.restores = 0
+        """The number of timestamps at which the logs were cut."""
+        self.clocks_are_set = False
+        """Whether a fault may set a clock."""
+        self.used_slots = [*used_slots]
         self._indexes = [0] * count
         self._digests = [0] * count
-        self._stamps_ms: dict[Outbox, int] = {}
-        """For each parcel in an outbox, the timestamp of its last step."""
+        self._histories = [deque([(0, shard)], maxlen=HISTORY) for shard in self.shards]
+        """The last states of each shard, each with the timestamp of the entry that led to it."""
+
+    def holder_of(self, slot: int) -> int:
+        """Return the shard that owns a slot, or to which it is on its way."""
+        for number, shard in enumerate(self.shards):
+            if shard.owned >> 8 * slot & 1:
+                return number
+        return next(outbox.target for outbox in _on_their_way(self.shards) if slot in outbox.slots)
 
     def applied(self, number: int, machine: Machine) -> bool:
         """Check a node's state after an entry; return whether the shard has given a parcel away with it."""
@@ -73,9 +111,12 @@ class ShardRules:
             return False
         self._indexes[number] = machine.index
         table, before = machine.tables.of(ShardTable), self.shards[number]
-        for slot in self._used_slots if table.owned is not None else ():
-            if not (table.owned and table.owned[slot]) and (keys := machine.databases[0].values[slot]):
-                raise RuleBroken("only own keys", f"shard {number} has {min(keys)!r} without its slot {slot}")
+        keys = [key for wait in machine.tables.of(BlockedClientTable).all() for key in wait.keys]
+        for slot in self.used_slots:
+            if not table.owns(slot):
+                keys += [key for database in machine.databases for key in database.values[slot]]
+        if foreign := [key for key in keys if not table.owns(slot_of(key))]:
+            raise RuleBroken("only own keys", f"shard {number} has or awaits {min(foreign)!r} without its slot")
         if table.digest == self._digests[number] or table.owned is None:
             return False
         self._digests[number] = table.digest
@@ -84,37 +125,22 @@ class ShardRules:
         after = self.shards[number] = Ownership(
             table.plan, int.from_bytes(table.owned, "little"), [*table.epochs], outbox
         )
-        self._check_owners()
-        self._check_step(number, before, after, machine.clock.stamp_ms)
+        _check_owners(self.shards)
+        self._check_step(number, before, after)
         if number == HOME and before.plan is not None and after.plan is not None:
             self._check_plan(before.plan, after.plan)
+        if after != before:
+            self._histories[number].append((machine.clock.stamp_ms, after))
+            self._check_restores(machine.clock.stamp_ms)
         return outbox not in (None, before.outbox)
 
-    def _has_arrived(self, outbox: Outbox) -> bool:
-        return self.shards[outbox.target].epochs[outbox.slots[0]] >= outbox.epoch
-
-    def _check_owners(self) -> None:
-        on_their_way = [shard.outbox for shard in self.shards if shard.outbox and not self._has_arrived(shard.outbox)]
-        held = 0
-        for slots in [shard.owned for shard in self.shards] + [_set_of(outbox.slots) for outbox in on_their_way]:
-            if held & slots:
-                raise RuleBroken("one owner", f"slot {_first_of(held & slots)} is there twice")
-            held |= slots
-        if held != EVERY_SLOT:
-            raise RuleBroken("no slot is lost", f"no shard has slot {_first_of(held ^ EVERY_SLOT)}")
-
-    def _check_step(self, number: int, before: Ownership, after: Ownership, stamp_ms: int) -> None:
+    def _check_step(self, number: int, before: Ownership, after: Ownership) -> None:
         if after.epochs != before.epochs and any(map(lt, after.epochs, before.epochs)):
             raise RuleBroken("epochs rise", f"shard {number} lowers an epoch")
         for outbox in [shard.outbox for shard in self.shards if shard.outbox and shard.outbox.target == number]:
             if before.epochs[outbox.slots[0]] < outbox.epoch <= after.epochs[outbox.slots[0]]:
                 self.moves += 1
-                self._advance(outbox, "taken", stamp_ms)
-        if before.outbox is not None and after.outbox != before.outbox:
-            self._advance(before.outbox, "forgotten", stamp_ms)
-            del self._stamps_ms[before.outbox]
         if after.outbox is not None and after.outbox != before.outbox:
-            self._stamps_ms[after.outbox] = stamp_ms
             target = self.shards[after.outbox.target]
             if any(target.epochs[slot] >= after.outbox.epoch for slot in after.outbox.slots):
                 raise RuleBroken("epochs rise", f"shard {number} gives slots away with an old epoch")
@@ -122,10 +148,18 @@ class ShardRules:
             if target.plan is None or (before.plan is not None and target.plan.goal_version < before.plan.goal_version):
                 raise RuleBroken("target has plan", f"shard {number} gives slots to shard {after.outbox.target}")
 
-    def _advance(self, outbox: Outbox, step: str, stamp_ms: int) -> None:
-        if (early_ms := self._stamps_ms[outbox] - stamp_ms) > 0:
-            raise RuleBroken("time of a move", f"slot {outbox.slots[0]} is {step} {early_ms} ms before the last step")
-        self._stamps_ms[outbox] = stamp_ms
+    def _check_restores(self, since_ms: int) -> None:
+        """Cut the logs at each timestamp that a new state concerns. Those of shards that are ahead are among them."""
+        since_ms = max(since_ms, *(history[0][0] for history in self._histories))
+        for time_ms in sorted({ms for history in self._histories for ms, _state in history if ms >= since_ms}):
+            shards = [next(state for ms, state in reversed(history) if ms <= time_ms) for history in self._histories]
+            self.restores += 1
+            try:
+                _check_owners(shards)
+                if not self.clocks_are_set:
+                    _check_planned(shards)
+            except RuleBroken as broken:
+                raise RuleBroken("restore", f"at {time_ms}, {broken}") from None
 
     def _check_plan(self, before: Plan, plan: Plan) -> None:
         if not plan.is_done or (before.is_done and before.goal_version == plan.goal_version):

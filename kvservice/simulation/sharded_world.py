@@ -4,7 +4,8 @@ Each shard is a `World` with its own Raft group, faults and invariants. They sha
 which belong to shard 0. Every node runs the real links, map, mover and relay (kvservice/shards), and the hosts' clocks
 differ by up to SKEW_MS. SHARD_FAULTS come on top of the usual faults. After healing, the plan must get done.
 
-Guarantees: a run depends only on its seed. The invariants are in simulation/shard_rules and simulation/shard_clients.
+Guarantees: a run depends only on its seed. The invariants are in simulation/shard_rules, simulation/shard_clients
+and simulation/shard_workloads.
 Leaves to the caller: printing (simulation/report).
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from itertools import product
 from random import Random
 from typing import Final
@@ -20,6 +22,7 @@ from kvservice.commands.internal.shard_moves import FORGET, GIVE, PART
 from kvservice.commands.internal.shard_plans import GOAL, PREPARE
 from kvservice.dispatch.internal_client import InternalSession, OnReplies
 from kvservice.errors import RedanError
+from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args
 from kvservice.settings.values import HostPort
@@ -36,22 +39,27 @@ from kvservice.simulation.queues import settle
 from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
+from kvservice.simulation.shard_workloads import FIELDS_TAG, SlotTimeline, shard_workloads, with_workloads_by_seed
 from kvservice.simulation.transactors import Transactor
 from kvservice.simulation.workloads import WORKLOADS, types_by_seed
 from kvservice.simulation.world import HEAL_SECONDS, World
 from kvservice.state_machine import parcels
-from kvservice.state_machine.shard_plan import HOME, SHARDS_MAX, Plan
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan
 from replication.crash_points import MOVE_CRASH_POINTS
 from replication.feature_level import NEWEST_LEVEL
 
 PEER_PORT: Final = 7401
 SKEW_MS: Final = 400
+DATABASES: Final = 2
 CHUNK_BYTES: Final = 100
 """Small, so that a parcel of a few keys has several parts."""
 RELAYED_SHARE: Final = 0.7
 REMEMBERED_CALLS: Final = 60
 BURST_US: Final = 30_000
 BURST_DISK_FACTOR: Final = 200
+HANDOVER_US: Final = (15_000, 500_000)
+"""After GIVE: when the leader that has sent the first parts hands over, and how long their answer is held back."""
 CUT_US: Final = (50_000, 700_000, 6 * SECOND_US)
 
 
@@ -124,9 +132,10 @@ class Shard(World):
         self.host_prefix = f"s{number}n"
         self.calls: deque[list[Args]] = deque(maxlen=REMEMBERED_CALLS)
         """The last steps of moves that were sent to this shard's log."""
+        self.config_changes = {"databases": DATABASES}
         if number != HOME:
             home = tuple(HostPort(name, PEER_PORT) for name in whole.founders)
-            self.config_changes = {"shard": number, "home": home}
+            self.config_changes = {**self.config_changes, "shard": number, "home": home}
         usual = tuple(kind for kind in conditions.faults if kind in FAULTS)
         own = conditions._replace(first_level=NEWEST_LEVEL, faults=usual)
         super().__init__(seed, own, None if number == HOME else whole)
@@ -148,6 +157,7 @@ class Shard(World):
     def _skew_clocks(self, latest_offset_ms: int) -> None:
         for host in self.hosts.values():
             host.offset_ms = latest_offset_ms - self.random.randrange(SKEW_MS)
+            self.timeline.clock_stepped(host.offset_ms)
 
     def peer_address(self, name: str) -> str:
         """Return where other shards reach a host."""
@@ -173,8 +183,12 @@ class ShardedWorld(Shard):
         self.shards: list[Shard] = [self]
         self.last_acting: NodeHost
         self._is_chosen_by_seed = conditions._replace(shards=ANY.shards) == ANY
+        if self._is_chosen_by_seed:
+            conditions = with_workloads_by_seed(conditions, seed)
         super().__init__(seed, conditions, self, HOME)
         self.shards += [Shard(seed * SHARDS_MAX + at, conditions, self, at) for at in range(1, conditions.shards)]
+        self.shard_rules.clocks_are_set = any("clock step" in shard.fault_kinds for shard in self.shards)
+        self._add_workloads(conditions)
         some_kinds = self.random.sample(list(SHARD_FAULTS), self.random.randint(2, len(SHARD_FAULTS)))
         self._shard_faults = [kind for kind in conditions.faults or some_kinds if kind in SHARD_FAULTS]
         self._plan_mean_us = self.fault_mean_us // 2 if conditions.faults else self.random.choice((1, 4)) * SECOND_US
@@ -186,10 +200,26 @@ class ShardedWorld(Shard):
         self.routes = Routes(self.clock, Random(self.random.random()))
         types = types_by_seed(self.seed) if self._is_chosen_by_seed else conditions.types
         self.ledger = TaggedLedger(Random(self.random.random()), [WORKLOADS[name] for name in types])
-        pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
-        for at, kind in enumerate((Client, Client, Transactor, DeclaringScripter, Repeater)):
-            random = Random(self.random.random())
-            self.clients.append(kind(f"c{at + 1}", self.clock, random, self.ledger, self._servers, pause_us))
+        self._usual_pause_us = pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
+        db = self.random.randrange(DATABASES)
+        kinds = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
+        for at, (kind, db) in enumerate([*kinds, *((Repeater, each) for each in range(DATABASES))]):
+            client = kind(f"c{at + 1}", self.clock, Random(self.random.random()), self.ledger, self._servers, pause_us)
+            client.db = db
+            self.clients.append(client)
+
+    def _add_workloads(self, conditions: Conditions) -> None:
+        holder = partial(self.shard_rules.holder_of, slot_of(FIELDS_TAG))
+        timeline = SlotTimeline(self.clock, [shard.timeline for shard in self.shards], holder)
+        of_run = (self.seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
+        self._workloads = [*shard_workloads(conditions, timeline, of_run)]
+        for workload in self._workloads:
+            db = self.random.randrange(DATABASES)
+            for client in workload.clients:
+                client.db = db
+            self.clients += workload.clients
+            # Twice, so that the operator chooses them more often.
+            self.shard_rules.used_slots += [slot for slot in map(slot_of, workload.keys) if slot != HOME_SLOT] * 2
 
     def all_hosts(self) -> list[NodeHost]:
         """Return the members of all shards."""
@@ -213,7 +243,7 @@ class ShardedWorld(Shard):
             self.ask_leader([[PREPARE, self.cluster_id.encode(), *addresses]])
         elif self._has_faults:
             goal, active = self._new_goal(plan)
-            self.trace("the operator wants the slots on %s", [goal[slot] for slot in USED_SLOTS])
+            self.trace("the operator wants the slots on %s", [goal[slot] for slot in self.shard_rules.used_slots])
             self.ask_leader([[GOAL, b"%d" % plan.goal_version, goal, *(b"%d" % number for number in sorted(active))]])
 
     def _new_goal(self, plan: Plan) -> tuple[bytes, set[int]]:
@@ -228,7 +258,7 @@ class ShardedWorld(Shard):
         if draw > 0.98 and self._is_chosen_by_seed:
             return even_goal(plan, plan.goal, active, ()).by_slot, active
         goal = bytearray(plan.goal)
-        for slot in self.random.sample(USED_SLOTS, self.random.randint(1, 3)):
+        for slot in self.random.sample(self.shard_rules.used_slots, self.random.randint(1, 3)):
             goal[slot] = self.random.choice((chosen, *sorted(active)))
         return bytes(goal), active
 
@@ -259,6 +289,18 @@ class ShardedWorld(Shard):
             self.clock.after(1, source.ask_leader, self.random.choice(source.calls))
         if "transfer in a move" in kinds and self.random.random() < 0.5:
             self.clock.after(1 + self.random.randrange(2_000), FAULTS["transfer"], source)
+        elif "new leader between parts" in kinds and self.random.random() < 0.5:
+            self._change_leader_between_parts(source)
+
+    def _change_leader_between_parts(self, source: Shard) -> None:
+        """Let the target get the first parts of a parcel from one leader, and then all from the next."""
+        leader, outbox = source.leader(), self.shard_rules.shards[source.number].outbox
+        if leader is not None and outbox is not None:
+            self.count("new leader between parts")
+            transfer_us, cut_us = HANDOVER_US
+            for host in self.shards[outbox.target].members():
+                self.routes.cut(host.name, leader.name, cut_us)
+            self.clock.after(transfer_us, FAULTS["transfer"], source)
 
     # ---- phases
 
@@ -298,10 +340,16 @@ class ShardedWorld(Shard):
         self._until(HEAL_SECONDS, lambda: all(shard._has_converged() for shard in self.shards), "no convergence")
         for shard in self.shards:
             shard._compare()
+        for clients, keys, check in self._workloads:
+            if check is not None:
+                check(clients, self.clock, partial(self._machine_with, keys[0]))
         for shard in self.shards:
             settle("every call is answered", shard._unanswered, self.clock, shard._leading_machine)
         for client in self.clients:
             client.is_closing = False
+
+    def _machine_with(self, key: bytes) -> Machine | None:
+        return self.shards[self.shard_rules.holder_of(slot_of(key))]._leading_machine()
 
     def _is_plan_done(self) -> bool:
         plans = [shard.plan for shard in self.shard_rules.shards]
@@ -348,7 +396,13 @@ def kill_in_a_move(world: ShardedWorld) -> bool:
 def repeat_a_step(world: ShardedWorld) -> bool:
     """Send an old GIVE, PART or FORGET to a log again, as a deposed leader or a slow stream can."""
     shard = world.random.choice(world.shards)
-    return bool(shard.calls) and shard.ask_leader(world.random.choice(shard.calls))
+    if not shard.calls:
+        return False
+    call = world.random.choice(shard.calls)
+    if call[0][0] == PART and world.random.random() < 0.7:
+        # Only all parts together could bring a parcel back.
+        call = [args for other in shard.calls for args in other if args[:5] == call[0][:5]]
+    return shard.ask_leader(call)
 
 
 SHARD_FAULTS: Final[dict[str, Callable[[ShardedWorld], bool]]] = {
@@ -358,5 +412,6 @@ SHARD_FAULTS: Final[dict[str, Callable[[ShardedWorld], bool]]] = {
     "transfer in a move": lambda world: FAULTS["transfer"](world.random.choice(world.shards)),
     "late step": repeat_a_step,
     "burst in a move": lambda _world: False,
+    "new leader between parts": lambda _world: False,
 }
-"""Injected at random times. The last three are also, or only, injected by a move (`ShardedWorld.before_give`, …)."""
+"""Injected at random times. The last four are also, or only, injected by a move (`ShardedWorld.before_give`, …)."""

@@ -12,6 +12,7 @@ Leaves to the caller: a run without eviction; running the final check after all 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final, cast
 
@@ -56,9 +57,9 @@ class Jobs:
         if self.entries.setdefault(job, entry_id) != entry_id:
             raise RuleBroken(ONE_ENTRY, f"{job!r} has the entries {self.entries[job]!r} and {entry_id!r}")
 
-    def check(self, machine: Machine) -> str:
+    def check(self, machine: Machine, db: int) -> str:
         """Check the stream in the converged state; return the problem, or ""."""
-        stream = machine.databases[0].get(KEY)
+        stream = machine.databases[db].get(KEY)
         if not isinstance(stream, Stream):
             return "the stream is lost" if self.entries else ""
         stored = {b"%d-%d" % parts_of_id(entry_id): texts[1] for entry_id, texts in stream.between(0, ID_MAX)}
@@ -69,7 +70,7 @@ class Jobs:
         unfinished = set(self.entries.values()) - self.finishing
         if lost := unfinished - stored.keys():
             return f"lost are {sorted(lost)}"
-        if unfinished and machine.tables.of(BlockedClientTable).is_awaited((0, KEY)):
+        if unfinished and machine.tables.of(BlockedClientTable).is_awaited((db, KEY)):
             return f"workers wait, and {sorted(unfinished)} are unfinished"
         return ""
 
@@ -196,6 +197,6 @@ def stream_job_clients(
 
 def check_stream_jobs(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the stream's state stays wrong although all faults have healed."""
-    jobs = next((client.jobs for client in clients if isinstance(client, Worker)), None)
-    if jobs is not None:
-        settle(DELIVERY, jobs.check, clock, machine)
+    worker = next((client for client in clients if isinstance(client, Worker)), None)
+    if worker is not None:
+        settle(DELIVERY, partial(worker.jobs.check, db=worker.db), clock, machine)

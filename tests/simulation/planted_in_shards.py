@@ -12,14 +12,21 @@ from types import CodeType
 from typing import Final, NamedTuple
 from unittest.mock import patch
 
-from kvservice.commands.internal import shard_moves
+from kvservice.commands.internal import shard_moves, shard_plans
 from kvservice.dispatch.scripts import runs
 from kvservice.shards import relay
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
+from kvservice.shards.publishing import Publishing
+from kvservice.shards.relayed import RelayedSession
+from kvservice.simulation import queues, swappers
 from kvservice.simulation.conditions import Conditions
-from kvservice.state_machine import machine, parcels
-from kvservice.state_machine.slot_check import slot_of_command
+from kvservice.state_machine import machine, parcels, snapshot
+from kvservice.state_machine.slot_check import at_home, slot_of_command
+from kvservice.state_machine.snapshot import SnapshotLoader
+from kvservice.structures import Stream
+from tests.simulation.planted_between_paths import edited
+from tests.simulation.planted_in_fields import loads_fields_without_their_deadlines
 
 MOVING: Final = Conditions(1, ("late step",), 400_000, 50_000, shards=3)
 """Slots move several times a second, under many requests. One node a shard is enough for most mistakes, and cheap."""
@@ -44,15 +51,55 @@ def _unchecked_in(module: object) -> AbstractContextManager[object]:
 
 
 def differently_encoded() -> AbstractContextManager[object]:
-    """No bug by itself: each node packs the keys of a parcel in another order."""
-    live_keys, calls = parcels._live_keys, count()
+    """No bug by itself: each node packs a parcel into other bytes. The first frame's name is longer, and not read."""
+    frames, calls = parcels._frames, count()
 
-    def rotated(*arguments: object) -> list[bytes]:
-        keys = live_keys(*arguments)
-        first = next(calls) * 7 % max(1, len(keys))
-        return keys[first:] + keys[:first]
+    def shifted(*arguments: object, **options: object) -> Iterator[parcels.Frame]:
+        rest = frames(*arguments, **options)
+        name, *fields = next(rest)
+        yield name + " " * (next(calls) % 17), *fields
+        yield from rest
 
-    return patch.object(parcels, "_live_keys", rotated)
+    return patch.object(parcels, "_frames", shifted)
+
+
+def _arrives(change: Callable[[object], object]) -> AbstractContextManager[object]:
+    """Change each value of a slot that has been loaded."""
+    load_part = snapshot._load_part
+
+    def load_changed(db, slot, plain, expiries, others) -> None:
+        load_part(db, slot, plain, expiries, others)
+        for key in plain:
+            change(db.values[slot][key])
+
+    return patch.object(snapshot, "_load_part", load_changed)
+
+
+def _rewind_groups(value: object) -> None:
+    for group in value.groups.values() if isinstance(value, Stream) else ():
+        group.last_id = 0
+
+
+def _forget_idempotent_ids(value: object) -> None:
+    if isinstance(value, Stream):
+        value.idempotence = None
+
+
+def _left_out(lost: bytes) -> AbstractContextManager[object]:
+    """A key is in the parcel, but not in the slot afterwards."""
+    load_part = snapshot._load_part
+
+    def load_others(db, slot, plain, expiries, others) -> None:
+        load_part(db, slot, plain, expiries, others)
+        if lost in plain:
+            db.remove(slot, lost)
+
+    return patch.object(snapshot, "_load_part", load_others)
+
+
+def _without_deadlines() -> AbstractContextManager[object]:
+    load_part = snapshot._load_part
+    return patch.object(snapshot, "_load_part", lambda db, slot, plain, _, rest: load_part(db, slot, plain, None, rest))
 
 
 @contextmanager
@@ -67,8 +114,16 @@ class Mistake(NamedTuple):
     """The run must fail by one of these."""
     conditions: Conditions = MOVING
 
+    def explains(self, reason: str) -> bool:
+        """Return whether a run has failed by one of the rules, which a client may check in the middle of a command."""
+        return reason.startswith(self.rules) or any(f'RuleBroken("{rule}: ' in reason for rule in self.rules)
+
 
 RACING = MOVING._replace(nodes=3, faults=("burst in a move",), pause_us=200_000)
+RESETS = MOVING._replace(faults=("reset between shards", "slow disk"), fault_mean_us=100_000, pause_us=20_000)
+CALM = MOVING._replace(pause_us=100_000)
+TAKING = CALM._replace(takers=4)
+FIELDS = MOVING._replace(field_clients=3)
 LOST = ("only own keys", "linearizability", "equal states", "a request id counts once")
 MISTAKES: Final = {
     "checks ownership only at admission": Mistake(lambda: _unchecked_in(machine), LOST, RACING),
@@ -84,12 +139,12 @@ MISTAKES: Final = {
         lambda: rewritten(
             shard_moves._forget, "(parcel.epoch, parcel.slots) != (int(args[1]), unpack_slots(args[2]))", "False"
         ),
-        ("no slot is lost", "time of a move"),
+        ("no slot is lost", "restore"),
     ),
     "mixes the parts of two leaders": Mistake(
         _mixed_parts,
         ("no internal error", *LOST),
-        MOVING._replace(nodes=3, faults=("transfer in a move",), fault_mean_us=1_000_000),
+        MOVING._replace(nodes=3, faults=("new leader between parts",), fault_mean_us=1_000_000, pause_us=200_000),
     ),
     "leaves the answers to request ids behind": Mistake(
         lambda: rewritten(parcels._frames, "context.once.take_out(slots)", "[]"), ("a request id counts once",)
@@ -103,14 +158,61 @@ MISTAKES: Final = {
         lambda: rewritten(Planning._is_reached, "shard.may_own and", 'shard.state == "leaving" and'), ("plan is done",)
     ),
     "takes a parcel before the time of GIVE": Mistake(
-        lambda: rewritten(shard_moves._add_part, "_is_early(context, table, given_ms)", "False"), ("time of a move",)
+        lambda: rewritten(shard_moves._add_part, "_is_early(context, table, given_ms)", "False"), ("restore",)
     ),
     "forgets a parcel before the time at which it was taken": Mistake(
-        lambda: rewritten(shard_moves._forget, "_is_early(context, table, int(args[3]))", "False"), ("time of a move",)
+        lambda: rewritten(shard_moves._forget, "_is_early(context, table, int(args[3]))", "False"), ("restore",)
     ),
     "relays a write again when its link has ended": Mistake(
         lambda: patch.object(relay, "_is_repeatable", lambda _command: True),
         ("linearizability", "order within a slot"),
-        MOVING._replace(faults=("reset between shards", "slow disk"), fault_mean_us=100_000, pause_us=20_000),
+        RESETS,
+    ),
+    "retires a shard as soon as it is to leave": Mistake(
+        lambda: rewritten(shard_plans._state_for, "ShardState.LEAVING", "ShardState.RETIRED"), ("restore",)
+    ),
+    "loads all keys into database 0": Mistake(
+        lambda: edited(
+            SnapshotLoader, "load_parts", "_load_part(self._databases[index]", "_load_part(self._databases[0]"
+        ),
+        (*LOST, "no internal error"),
+    ),
+    "relays every command to database 0": Mistake(lambda: rewritten(relay.Relay._request_of, "session.db", "0"), LOST),
+    "leaves blocked clients at the old owner": Mistake(
+        lambda: rewritten(shard_moves._end_uses, "in waits.all()", "in ()"), ("only own keys",), TAKING
+    ),
+    "keeps a relayed client blocked after it has left": Mistake(
+        lambda: patch.object(RelayedSession, "leave", lambda _session: None), ("queue",), TAKING
+    ),
+    "relays a push again when its link has ended": Mistake(
+        lambda: patch.object(relay, "_is_repeatable", lambda command: queues.KEY in command.args[1:2]),
+        ("taken once", "queue"),
+        RESETS._replace(takers=3),
+    ),
+    "loses a list of jobs in a move": Mistake(lambda: _left_out(queues.JOBS), ("jobs",), CALM._replace(workers=2)),
+    "loses the position of a consumer group in a move": Mistake(
+        lambda: _arrives(_rewind_groups), ("given once",), CALM._replace(consumers=2)
+    ),
+    "loses the idempotent ids of a stream in a move": Mistake(
+        lambda: _arrives(_forget_idempotent_ids), ("one entry for each job",), MOVING._replace(stream_workers=2)
+    ),
+    "loses the deadlines of keys in a move": Mistake(_without_deadlines, ("expiring fields",), FIELDS),
+    "loses the deadlines of fields in a move": Mistake(
+        loads_fields_without_their_deadlines, ("expiring fields",), FIELDS
+    ),
+    "loses a lock of compare-and-set in a move": Mistake(
+        lambda: _left_out(swappers.LOCK), ("compare-and-set",), MOVING._replace(swappers=3)
+    ),
+    "grants locks on the shard that is asked": Mistake(
+        lambda: rewritten(at_home, "(HOME_KEY,)", "()"),
+        ("tokens only grow", "one holder a token"),
+        MOVING._replace(lockers=5),
+    ),
+    "takes old messages from a node that is behind": Mistake(
+        lambda: rewritten(Publishing._received, "last[1:] < (index, count)", "True"),
+        ("each message at most once",),
+        CALM._replace(
+            nodes=3, faults=("reset between shards", "slow link", "partition"), fault_mean_us=200_000, publishers=2
+        ),
     ),
 }

@@ -5,13 +5,16 @@ from __future__ import annotations
 import pytest
 
 from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.field_clients import hashes_of
+from kvservice.simulation.lockers import register_of
 from kvservice.simulation.report import simulate
 from kvservice.simulation.shard_clients import Repeater
+from kvservice.simulation.shard_workloads import TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
-SEEDS_MAX = 20
-"""The mixed parts show in about every second seed, and the other mistakes in every one."""
+SEEDS_MAX = 10
+"""Nearly every seed shows each mistake. The others are a margin for changes of the product's timing."""
 THREE = Conditions(3, (), 1_000_000, 200_000, shards=3)
 RUNS = {
     "faults between shards": THREE._replace(faults=tuple(SHARD_FAULTS), types=("string", "list", "hash", "zset")),
@@ -31,6 +34,43 @@ def test_nothing_is_lost_or_repeated_while_slots_move(name):
     assert world.ledger.acknowledged > 10
     assert world.ledger.undecided == 0
     assert sum(client.repetitions for client in world.clients if isinstance(client, Repeater)) > 0
+
+
+def run_with(**changes) -> dict:
+    """Return the clients by name, after as many cycles as it takes to move some parcels."""
+    world = ShardedWorld(2, THREE._replace(fault_mean_us=2_000_000, **changes))
+    while world.shard_rules.moves < 6:
+        assert world.counts["convergences"] < 30
+        world.run(1.0)
+    assert world.shard_rules.restores > world.shard_rules.moves
+    return {client.name: client for client in world.clients}
+
+
+FAILING = ("kill", "partition", "snapshot", "cut between shards", "kill in a move", "transfer in a move")
+
+
+def test_a_queue_loses_and_repeats_nothing_and_tokens_rise_while_slots_move():
+    clients = run_with(faults=TAKER_FAULTS, takers=3, lockers=3)
+    assert len(clients["w0"].queue.taken) > 10
+    assert len(register_of(clients.values()).holders) > 1
+
+
+def test_jobs_and_deadlines_survive_moves():
+    clients = run_with(faults=FAILING, workers=2, field_clients=3)
+    assert len(clients["b0"].queue.taken) > 10
+    assert hashes_of(clients.values()).checked > 10
+
+
+def test_a_consumer_group_survives_moves_and_no_message_arrives_twice():
+    clients = run_with(faults=FAILING, consumers=3, publishers=2)
+    assert len(clients["g0"].shared.confirmed) > 10
+    assert sum(len(audience) > 3 for audience in clients["l0"].audience.values()) > 10
+
+
+def test_idempotent_jobs_and_compare_and_set_survive_moves():
+    clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
+    assert len(clients["xw0"].jobs.finished) > 3
+    assert clients["cas0"].known.handovers > 3
 
 
 @pytest.mark.nightly
@@ -57,7 +97,7 @@ def test_the_simulator_finds_a_mistake_of_shards(name):
         failures = (simulate(seed, 1.0, mistake.conditions).failure for seed in range(SEEDS_MAX))
         failure = next(filter(None, failures), None)
     assert failure is not None
-    assert failure.reason.startswith(mistake.rules), f"{failure.reason}\n{failure.detail}"
+    assert mistake.explains(failure.reason), f"{failure.reason}\n{failure.detail}"
 
 
 @pytest.mark.nightly
