@@ -77,6 +77,7 @@ class Ports(NamedTuple):
     admin: int
     peer: int
     proxy: int
+    cluster: int
 
 
 class Node:
@@ -228,7 +229,7 @@ class Cluster:
     def _flags(self, node: Node) -> list:
         flags = ["--name", node.name, "--data-dir", node.data_dir, "--read-mode", self.plan.read_mode, *COMMON_FLAGS]
         flags += ["--advertise-peer-addr", self.peer_address(node), *node.cluster_flags, *self.shard_flags]
-        planes = ["resp", "grpc", "admin", "peer"]
+        planes = ["resp", "grpc", "admin", "peer", *["cluster"] * (self.plan.shards > 1)]
         if files := self.certificate:
             planes += ["resp_tls", "grpc_tls"]
             for prefix in ("--tls", "--peer-tls"):

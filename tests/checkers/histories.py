@@ -47,6 +47,9 @@ class Histories(Checker):
         for plane in ("resp", "grpc"):
             port = f"{plane}_tls" if self.plan.tls else plane
             flags[plane] = ",".join(f"{HOST}:{getattr(ports, port)}" for ports in machines)
+        if self.plan.shards > 1 and not self.plan.tls:
+            flags["cluster"] = ",".join(f"{HOST}:{ports.cluster}" for ports in machines)
+        flags["redis-8"] = self.cluster.insist("COMMAND", "INFO", "XACKDEL") != [None]
         if files := self.cluster.certificate:
             flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
         return [f"-{name}={value}" for name, value in flags.items()]
@@ -81,6 +84,8 @@ class Histories(Checker):
             self.report.add_violation("client failed", self._other_output.decode(errors="replace")[:2500])
 
     def judge(self) -> None:
+        if self.plan.shards > 1 and not self.plan.tls and not self.report.operations["redirections"]:
+            self.report.add_violation("too few operations", "no client has followed MOVED")
         # Nodes leave expired keys out of their digests, each by its own clock.
         wait_for(lambda: not self.cluster.insist("KEYS", "expiring:*"), "the last keys to expire")
         self.cluster.insist("DEL", "no such key")

@@ -15,7 +15,7 @@ DEFECT_IN_LOG = "defect in a log"
 class Plan:
     checker: str
     seconds: float
-    """How long the clients run at least. They go on until each of the faults has happened."""
+    """How long the clients run at least. They go on until each of the faults has happened; with 0, once."""
     faults: tuple[str, ...]
     seed: int
     nodes: int = 3

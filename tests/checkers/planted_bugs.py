@@ -67,6 +67,21 @@ def snapshots_lose_deadlines() -> None:
     snapshot._load_part = lambda db, slot, values, _expiries, others: load_part(db, slot, values, None, others)
 
 
+def parcels_lose_the_first_string_of_a_slot() -> None:
+    """No snapshot is loaded in a run without faults, so only moves go wrong."""
+    from kvservice.state_machine import snapshot
+
+    load_part = snapshot._load_part
+
+    def load_all_but_one(db, slot, values, expiries, others):
+        strings = [key for key, value in values.items() if value is not None]
+        load_part(db, slot, values, expiries, others)
+        for key in strings[:1]:
+            db.remove(slot, key)
+
+    snapshot._load_part = load_all_but_one
+
+
 def coordination_goes_wrong() -> None:
     """Request ids are forgotten, and all comparisons of tokens and versions hold."""
     from kvservice.commands.internal import txn

@@ -91,7 +91,7 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
     with (cluster.folder / "faults.log").open("w", buffering=1) as log:
         while not is_over():
             time.sleep(random.uniform(0.3, 1.5))
-            if is_over() or not plan.faults:
+            if is_over() or not (owed or (plan.faults and plan.seconds)):
                 continue
             further = further or random.sample(plan.faults, len(plan.faults))
             attempts, fault = (ATTEMPTS_OF_A_FAULT, owed.pop()) if owed else (1, further.pop())

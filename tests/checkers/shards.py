@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from binascii import crc_hqx
 from random import Random
 
 import grpc
@@ -12,6 +13,8 @@ from tests.checkers.cluster import Cluster, StuckError, wait_for
 from tests.checkers.plan import Report
 
 SLOTS = 16384
+BUSY_SLOTS = [crc_hqx(tag, 0) % SLOTS for tag in b"queue account stream counter long a b c".split()]
+"""Of the keys that the workloads in go/ use for a whole run. A rebalance would leave some of them on shard 0."""
 UNFIT_FAULTS = ("clock", "fall-behind", "replace-member")
 """Slots do not move between wrong clocks. The other two write to, or name, the members of one cluster."""
 
@@ -41,11 +44,12 @@ def found_shards(home: Cluster) -> None:
 
 
 class Operator:
-    """Changes the number of shards again and again. Now and then it replaces a plan that is not done yet."""
+    """Adds and removes shards, and moves the busy slots. Now and then it replaces a plan that is not done yet."""
 
     def __init__(self, home: Cluster, report: Report):
         self._home, self._report = home, report
         self._random = Random(f"shards {home.plan.seed}")
+        self._count = 1
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         home.cleanup.callback(self._stopping.set)
@@ -55,30 +59,35 @@ class Operator:
         """Wait until the last plan is done, and check that each slot has one owner."""
         self._stopping.set()
         self._thread.join()
-        listed = self._rebalance(self._home.plan.shards, waits=True)
+        listed = self._change({"rebalance": {"shards": self._count}}, waits=True)
         owned = sorted(slot for shard in listed.shards for it in shard.slots for slot in range(it.first, it.last + 1))
         if owned != list(range(SLOTS)):
             self._report.add_violation("wrong ownership", str(listed))
 
     def _run(self) -> None:
-        most, count = self._home.plan.shards, 1
+        most = self._home.plan.shards
         try:
             while not self._stopping.is_set():
-                before, count = count, self._random.choice([n for n in range(1, most + 1) if n != count])
+                before = self._count
+                self._count = count = self._random.choice([n for n in range(1, most + 1) if n != before])
                 waits = self._report.faults["remove-shard"] == 0 or self._random.random() < 0.7
-                self._rebalance(count, waits=waits)
+                self._change({"rebalance": {"shards": count}}, waits=waits)
                 if waits:
                     self._report.faults["add-shard" if count > before else "remove-shard"] += 1
                 self._stopping.wait(self._random.random())
+                for target in self._random.sample(range(count), 2) if waits and count > 1 else ():
+                    slots = [{"first": slot, "last": slot} for slot in BUSY_SLOTS]
+                    self._change({"move": {"slots": slots, "to": target}}, waits=True)
+                    self._report.faults["move-busy-slots"] += 1
         except StuckError as error:
             self._report.add_violation("plan is stuck", f"{error}: {self._listed()}")
 
     def _listed(self):
         return ask(self._home, "ListShards", shard_pb2.ListShardsRequest())
 
-    def _rebalance(self, count: int, *, waits: bool):
-        request = shard_pb2.PlanShardsRequest(rebalance={"shards": count}, allow_pause=True)
-        [planned] = wait_for(lambda: [*filter(None, [ask(self._home, "PlanShards", request)])], f"a plan for {count}")
+    def _change(self, change: dict, *, waits: bool):
+        request = shard_pb2.PlanShardsRequest(**change, allow_pause=True)
+        [planned] = wait_for(lambda: [*filter(None, [ask(self._home, "PlanShards", request)])], f"the plan {change}")
         listed = None
 
         def after_progress():
@@ -89,5 +98,5 @@ class Operator:
 
         # Only a standstill counts as stuck, since a whole plan may take minutes on a busy machine.
         while waits and not (listed and listed.is_done):
-            listed = wait_for(after_progress, f"the plan for {count} shards to move a slot")
+            listed = wait_for(after_progress, f"the plan {change} to move a slot")
         return listed

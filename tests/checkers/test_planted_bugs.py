@@ -37,6 +37,11 @@ def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
     assert at_once | at_the_end <= report.kinds
 
 
+def test_histories_find_keys_that_a_move_loses(failed_run):
+    bug, kinds = "parcels_lose_the_first_string_of_a_slot", {"lost write", "wrong balances"}
+    assert kinds <= failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0).kinds
+
+
 def test_a_stale_read_behind_a_late_reply_is_found(failed_run):
     kinds = {"stale read behind a late reply"}
     bug = "reads_join_proposed_entries"

@@ -3,18 +3,19 @@
 import pytest
 
 from tests.checkers import tools
-from tests.checkers.plan import Plan
+from tests.checkers.plan import Plan, Report
 from tests.checkers.run import run
 
 pytestmark = [pytest.mark.checkers, pytest.mark.timeout(600)]
 
 
-def assert_passes(plan: Plan, *needed_tools) -> None:
+def assert_passes(plan: Plan, *needed_tools) -> Report:
     if absent := tools.missing(tools.HISTORIES, *needed_tools):
         pytest.skip(absent)
     report = run(plan)
     print(report)
     assert report.passed, str(report)
+    return report
 
 
 def test_histories_are_linearizable_while_nodes_die_pause_and_fall_behind():
@@ -25,6 +26,11 @@ def test_histories_are_linearizable_while_nodes_die_pause_and_fall_behind():
 def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_member():
     faults = ("clock", "isolate-leader", "pause-leader", "transfer", "replace-member")
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
+
+
+def test_histories_are_linearizable_while_a_shard_is_added_and_removed():
+    report = assert_passes(Plan("histories", 0, ("kill-all",), seed=8, shards=2, nodes=1))
+    assert all(report.faults[step] for step in ("add-shard", "move-busy-slots", "remove-shard"))
 
 
 @pytest.mark.nightly

@@ -3,6 +3,7 @@ package main
 import (
 	"log"
 	"math/rand"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,8 +14,12 @@ const (
 	// A client pauses for up to this long between two exchanges, which leaves the nodes some processor time.
 	usualPause = 20 * time.Millisecond
 	// No client has more commands under way than this.
-	unansweredMax = 256
+	unansweredMax   = 256
+	redirectionsMax = 5
 )
+
+// How many connections were opened because of MOVED.
+var redirections atomic.Int64
 
 // A transport carries commands to one node. An error of send shows when the reply is to be received.
 type transport interface {
@@ -23,7 +28,8 @@ type transport interface {
 	Close() error
 }
 
-// A client has one connection at a time, to a node chosen at random. It never repeats a command by itself.
+// A client has one connection at a time, to a node chosen at random. It repeats a command only after MOVED.
+// With shards, some connections go to cluster ports, and after MOVED the next one goes to the node that was named.
 type client struct {
 	id     int
 	random *rand.Rand
@@ -33,13 +39,14 @@ type client struct {
 	pause     time.Duration
 
 	node      int
+	movedTo   int // -1: no MOVED has come on this connection
 	transport transport
 	arrivals  chan reply      // closed when the connection has ended
 	sentAt    []time.Duration // of the commands whose replies were not taken yet
 }
 
 func newClient(name string, id int) *client {
-	return &client{id: id, random: randomFor(name, id), fixedNode: -1, pause: usualPause}
+	return &client{id: id, random: randomFor(name, id), fixedNode: -1, movedTo: -1, pause: usualPause}
 }
 
 func (c *client) oneIn(n int) bool { return c.random.Intn(n) == 0 }
@@ -49,7 +56,12 @@ func pick[T any](c *client, choices ...T) T { return choices[c.random.Intn(len(c
 // next is the condition of a workload's loop. It pauses, now and then changes the node, and connects.
 func (c *client) next() bool {
 	time.Sleep(time.Duration(c.random.Int63n(int64(c.pause))))
-	if c.oneIn(150) {
+	// Clients that follow MOVED would stay on cluster ports, and so sometimes begin anew.
+	if c.movedTo >= 0 {
+		if c.disconnect(); c.oneIn(20) {
+			c.movedTo = -1
+		}
+	} else if c.oneIn(150) {
 		c.disconnect()
 	}
 	for !stopping.Load() {
@@ -70,6 +82,11 @@ func (c *client) connect() bool {
 	dial, addresses := dialRESP, respAddresses
 	if c.usesGRPC {
 		dial, addresses = dialPipeline, grpcAddresses
+	} else if c.movedTo >= 0 {
+		c.node, c.movedTo, addresses = c.movedTo, -1, clusterAddresses
+		redirections.Add(1)
+	} else if clusterAddresses != nil && c.fixedNode < 0 && c.oneIn(2) {
+		addresses = clusterAddresses
 	}
 	opened, err := dial(addresses[c.node])
 	if err != nil {
@@ -126,6 +143,9 @@ func (c *client) receiveWithin(patience time.Duration) (reply, bool) {
 		c.disconnect()
 		next = reply{value: failure{"the connection ended", unknown}, received: now()}
 	}
+	if node := next.movedTo(); node >= 0 {
+		c.movedTo = node
+	}
 	next.sent, c.sentAt = c.sentAt[0], c.sentAt[1:]
 	return next, true
 }
@@ -141,7 +161,7 @@ func (c *client) receiveAll() (replies []reply) {
 			c.disconnect()
 		}
 	}
-	if !allOK(replies) {
+	if !allOK(replies) && c.movedTo < 0 {
 		time.Sleep(30 * time.Millisecond)
 	}
 	return replies
@@ -167,7 +187,16 @@ func (c *client) exchange(commands ...command) (replies []reply) {
 	return append(replies, c.receiveAll()...)
 }
 
-func (c *client) call(words ...string) reply { return c.exchange(words)[0] }
+// call sends one command, and follows MOVED at once. So the connection must have no WATCH.
+func (c *client) call(words ...string) reply {
+	r := c.exchange(words)[0]
+	for i := 0; i < redirectionsMax && r.movedTo() >= 0; i++ {
+		if c.disconnect(); c.connect() {
+			r = c.exchange(words)[0]
+		}
+	}
+	return r
+}
 
 // insist repeats commands until all are answered, and returns the last value. They must be safe to repeat.
 func (c *client) insist(commands ...command) any {

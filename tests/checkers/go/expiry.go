@@ -1,7 +1,7 @@
 package main
 
 // Expiry: a key that somebody found expired never comes back, whatever the clocks do. While the clocks are right, a key
-// also lives as long as it was told to and no longer, which is what a lock by SET NX PX rests on.
+// also lives as long as it was told to and no longer, which is what a lock by SET NX PX rests on. The same holds for a field.
 
 import (
 	"fmt"
@@ -18,6 +18,7 @@ const (
 
 type expiringKey struct {
 	name        string
+	isField     bool // whether the time to live is that of a hash's only field
 	timeToLive  time.Duration
 	set         reply
 	seenExpired atomic.Bool
@@ -42,7 +43,8 @@ func expiry() (int, string) {
 			}
 			key := &expiringKey{name: "expiring:" + decimal(serial.Add(1))}
 			key.timeToLive = pick[time.Duration](c, 50, 150, 500, 1500) * time.Millisecond
-			if key.set = c.call("SET", key.name, "alive", "NX", "PX", decimal(key.timeToLive.Milliseconds())); key.set.ok() {
+			key.isField = hasRedis8 && c.oneIn(3)
+			if key.set = setExpiring(c, key); key.set.ok() {
 				lock.Lock()
 				keys = append(keys, key)
 				lock.Unlock()
@@ -52,9 +54,25 @@ func expiry() (int, string) {
 	return int(reads.Load()), fmt.Sprintf("%d keys, %d reads found one expired", len(keys), expired.Load())
 }
 
+func setExpiring(c *client, key *expiringKey) reply {
+	ms := decimal(key.timeToLive.Milliseconds())
+	switch {
+	case !key.isField:
+		return c.call("SET", key.name, "alive", "NX", "PX", ms)
+	case c.oneIn(2):
+		return c.call("HSETEX", key.name, "FNX", "PX", ms, "FIELDS", "1", "field", "alive")
+	}
+	expire := command{"HPEXPIRE", key.name, ms, "FIELDS", "1", "field"}
+	return last(c.exchange(transaction(command{"HSET", key.name, "field", "alive"}, expire)...))
+}
+
 func readExpiring(c *client, key *expiringKey) reply {
 	wasExpired := key.seenExpired.Load()
-	r := c.call("GET", key.name)
+	read := command{"GET", key.name}
+	if key.isField {
+		read = command{"HGET", key.name, "field"}
+	}
+	r := c.call(read...)
 	if !r.ok() {
 		return r
 	}

@@ -21,16 +21,18 @@ import (
 	"time"
 )
 
-// The settings of a run. Both lists of addresses have the same order, and may name nodes that do not run at the moment.
+// The settings of a run. All lists of addresses have the same order, and may name nodes that do not run at the moment.
 var (
-	respAddresses  []string
-	grpcAddresses  []string
-	tlsConfig      *tls.Config
-	seed           int64
-	clocksAreRight bool
-	folder         string
-	onlyLateReads  bool
-	sharded        bool
+	respAddresses    []string
+	grpcAddresses    []string
+	clusterAddresses []string // empty without shards
+	hasRedis8        bool
+	tlsConfig        *tls.Config
+	seed             int64
+	clocksAreRight   bool
+	folder           string
+	onlyLateReads    bool
+	sharded          bool
 )
 
 var (
@@ -74,6 +76,7 @@ func readFlags(arguments []string) {
 	flags := flag.NewFlagSet("run", flag.ExitOnError)
 	resp := flags.String("resp", "", "RESP addresses, separated by commas")
 	grpc := flags.String("grpc", "", "gRPC addresses, separated by commas")
+	cluster := flags.String("cluster", "", "addresses of the cluster ports, separated by commas")
 	certificate := flags.String("tls-cert", "", "the clients' certificate; without it they use no TLS")
 	key := flags.String("tls-key", "", "its key")
 	authority := flags.String("tls-ca", "", "the authority that signed the nodes' certificates")
@@ -82,7 +85,11 @@ func readFlags(arguments []string) {
 	flags.StringVar(&folder, "folder", ".", "where to draw histories that are not linearizable")
 	flags.BoolVar(&onlyLateReads, "only-late-reads", false, "run no other workload")
 	flags.BoolVar(&sharded, "sharded", false, "keep to the rules for shards: one slot for each command, and declared keys")
+	flags.BoolVar(&hasRedis8, "redis-8", false, "also use commands of Redis 8, which the first releases lack")
 	flags.Parse(arguments)
+	if *cluster != "" {
+		clusterAddresses = strings.Split(*cluster, ",")
+	}
 	respAddresses, grpcAddresses = strings.Split(*resp, ","), strings.Split(*grpc, ",")
 	if *certificate != "" {
 		authorities := x509.NewCertPool()
@@ -110,6 +117,9 @@ func runWorkloads() {
 		})
 	}
 	running.Wait()
+	if clusterAddresses != nil {
+		emit(result{Workload: "redirections", Operations: int(redirections.Load()), Text: "followed on cluster ports"})
+	}
 }
 
 // runClients runs so many clients at once, and returns when all have ended.

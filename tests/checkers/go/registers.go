@@ -64,6 +64,11 @@ func stepRegister(held int64, input registerInput) (next, answer int64) {
 		if held == input.expected {
 			return input.value, held
 		}
+	case "compare-and-delete":
+		if held == input.expected {
+			return 0, 1
+		}
+		return held, 0
 	}
 	return held, held
 }
@@ -84,6 +89,11 @@ func randomWrite(c *client, key string, value, expected int64) registerOperation
 	}
 	text := decimal(value)
 	set := operation("set", "SET", key, text)
+	// These never match a key that does not exist.
+	if hasRedis8 && expected != 0 && c.oneIn(4) {
+		ifEqual := operation("compare-and-set", "SET", key, text, "IFEQ", decimal(expected), "GET")
+		return pick(c, ifEqual, ifEqual, operation("compare-and-delete", "DELEX", key, "IFEQ", decimal(expected)))
+	}
 	return pick(c, set, set, set,
 		operation("set", "SET", key, text, "EX", "1000000"),
 		operation("swap", "SET", key, text, "GET"),
@@ -100,7 +110,7 @@ func registers() (int, string) {
 
 	runClients("registers", 6, func(c *client) {
 		c.usesGRPC = c.id%3 == 0
-		var lastSeen int64
+		lastSeen := map[string]int64{}
 		for c.next() {
 			var keys []string
 			var inputs []registerInput
@@ -113,7 +123,7 @@ func registers() (int, string) {
 				operation := randomRead(c, key)
 				if !onlyReads && !c.oneIn(3) {
 					// Values are far apart, so that increments do not make one of another.
-					operation = randomWrite(c, key, serial*10000, lastSeen)
+					operation = randomWrite(c, key, serial*10000, lastSeen[key])
 				}
 				keys, inputs, commands = append(keys, key), append(inputs, operation.input), append(commands, operation.command)
 			}
@@ -124,7 +134,7 @@ func registers() (int, string) {
 				recorded := recordedOperation(c.id, inputs[i], r)
 				if !r.ok() {
 					unknownWrites.Add(1)
-				} else if lastSeen = recorded.Output.(registerOutput).value; c.usesGRPC {
+				} else if lastSeen[keys[i]] = recorded.Output.(registerOutput).value; c.usesGRPC {
 					overGRPC.Add(1)
 				}
 				lock.Lock()

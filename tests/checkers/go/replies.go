@@ -3,6 +3,7 @@ package main
 import (
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -38,6 +39,14 @@ func (r reply) outcome() outcome {
 }
 
 func (r reply) ok() bool { return r.outcome() == applied }
+
+// movedTo returns the node that a MOVED names, and -1 for any other reply.
+func (r reply) movedTo() int {
+	if failed, isFailure := r.value.(failure); isFailure && strings.HasPrefix(failed.text, "MOVED ") {
+		return slices.Index(clusterAddresses, last(strings.Fields(failed.text)))
+	}
+	return -1
+}
 
 func allOK(replies []reply) bool {
 	return !slices.ContainsFunc(replies, func(r reply) bool { return !r.ok() })

@@ -18,7 +18,8 @@ var notAppliedPrefixes = []string{"CLUSTERDOWN", "TRYAGAIN", "LOADING", "EXECABO
 // respTransport is a connection that speaks RESP2.
 type respTransport struct {
 	net.Conn
-	reader *bufio.Reader
+	reader  *bufio.Reader
+	address string
 }
 
 func dialRESP(address string) (transport, error) {
@@ -33,7 +34,7 @@ func dialRESP(address string) (transport, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &respTransport{connection, bufio.NewReader(connection)}, nil
+	return &respTransport{connection, bufio.NewReader(connection), address}, nil
 }
 
 func (t *respTransport) send(commands []command) {
@@ -63,6 +64,8 @@ func (t *respTransport) readValue() (any, error) {
 	switch kind := line[0]; {
 	case kind == '+':
 		return text, nil
+	case kind == '-' && strings.HasPrefix(text, "MOVED ") && slices.Contains(clusterAddresses, t.address):
+		return t.redirection(text), nil
 	case kind == '-':
 		return failureOf(text), nil
 	case kind == ':':
@@ -84,6 +87,15 @@ func (t *respTransport) readValue() (any, error) {
 	}
 	violation("malformed reply", "%q", line)
 	return nil, io.ErrUnexpectedEOF
+}
+
+// redirection checks that MOVED names the cluster port of another node.
+func (t *respTransport) redirection(text string) failure {
+	address := last(strings.Fields(text))
+	if address == t.address || !slices.Contains(clusterAddresses, address) {
+		violation("wrong redirection", "%s answered %s at %v", t.address, text, now())
+	}
+	return failure{text, notApplied}
 }
 
 // failureOf sorts an error. The workloads send only valid commands, so all errors that faults do not explain are wrong.
