@@ -19,11 +19,11 @@ from itertools import accumulate, pairwise
 from random import Random
 from typing import Final, Protocol
 
-from kvservice.errors import NotAppliedError, OutcomeUnknownError, RequestError
+from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, RequestError
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Routing, Session
 from kvservice.simulation.answers import answers_of
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
@@ -320,6 +320,8 @@ class Client:
                 return True
             if not isinstance(cause, (NotAppliedError, OutcomeUnknownError)):
                 raise RuleBroken("no internal error", f"{asked and asked.args} is answered {reply!r}")
+            if isinstance(cause, Moved) and self._session is not None and self._session.routing is Routing.RELAYED:
+                raise RuleBroken("any node serves", f"{self.name} gets {reply!r} on the plain port")
             if asked is not None:
                 is_unknown = isinstance(cause, OutcomeUnknownError)
                 (self._ledger.lost if is_unknown else self._ledger.not_applied)(asked)

@@ -4,6 +4,7 @@ Histories are checked as with one shard (simulation/ledger). In addition:
 
     a request id counts once   an increment that is sent again, also after moves, gets its first reply
     order within a slot        the commands of a pipeline that run, run in their order
+    any node serves            a connection to the plain port never gets MOVED (simulation/clients)
 
 Guarantees: a wrong reply raises `RuleBroken`.
 Leaves to the caller: choosing whether a connection is relayed or redirected. After MOVED a client tries any other node.

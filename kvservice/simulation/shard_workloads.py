@@ -1,7 +1,7 @@
 """The optional clients of a run with shards. They and their checks are those of one shard, except as follows.
 
-    takers       A pop that ends as UNKNOWN may lose an element. So may one whose client leaves while the reply is on a
-                 link, or just before the list moves. Takers therefore leave only while no element is under way
+    takers       A pop that ends as UNKNOWN may lose an element. So may one whose client has left, if a link or a node
+                 ends before the element is put back. Under such faults takers leave only while none is under way
     subscribers  Messages of different shards have no order, and some may be lost. None arrives twice
     fields       The time of their slot is that of the shard which has it, or to which it is on its way
     lockers      Their keys have the hash tag {home}
@@ -43,10 +43,9 @@ FIELDS_TAG: Final = b"{fields}"
 SUBSCRIBERS: Final = 5
 QUIET_US: Final = 300_000
 """Nothing is pushed for this long after a taker has left. By then the owner of the list knows."""
-TAKER_FAULTS: Final = (
-    *("kill", "transfer", "snapshot", "reset between shards"),
-    *("kill in a move", "transfer in a move", "late step", "burst in a move"),
-)
+LOSSLESS_FAULTS: Final = ("transfer", "transfer in a move", "late step", "burst in a move")
+"""These end no link and no process."""
+TAKER_FAULTS: Final = (*LOSSLESS_FAULTS, "kill", "snapshot", "reset between shards", "kill in a move")
 """No partitions and no pauses, under which an element may be delivered twice (simulation/queues)."""
 
 Check = Callable[[Sequence[Client], VirtualClock, Callable[[], Machine | None]], None]
@@ -69,7 +68,9 @@ def with_workloads_by_seed(conditions: Conditions, seed: int) -> Conditions:
         conditions._replace(workers=2),
         conditions._replace(consumers=3),
         conditions._replace(stream_workers=3),
+        conditions._replace(takers=3, faults=LOSSLESS_FAULTS, fault_mean_us=2_000_000),
         conditions._replace(workers=2),
+        conditions._replace(workers=4),
     ]
     chosen = blocking[seed % len(blocking)]
     others = [
@@ -84,7 +85,8 @@ def with_workloads_by_seed(conditions: Conditions, seed: int) -> Conditions:
 def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -> Iterator[ShardWorkload]:
     """Yield the workloads that the conditions ask for. ``timeline`` is that of the slot of FIELDS_TAG."""
     if count := conditions.takers:
-        yield ShardWorkload(_queue_clients(count, of_run), (queues.KEY,), check_queue)
+        queue = MovingQueue(is_lossless=bool(conditions.faults) and set(conditions.faults) <= set(LOSSLESS_FAULTS))
+        yield ShardWorkload(_queue_clients(count, queue, of_run), (queues.KEY,), check_queue)
     if count := conditions.workers:
         yield ShardWorkload(queues.working_clients(count, *of_run), (queues.JOBS,), check_queue)
     if count := conditions.consumers:
@@ -131,8 +133,9 @@ class SlotTimeline(Timeline):
 class MovingQueue(Queue):
     """A list that moves between shards."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_lossless: bool) -> None:
         super().__init__(queues.KEY)
+        self.is_lossless = is_lossless
         self.pushers: list[ShardPusher] = []
         self.takers: list[ShardTaker] = []
         self.quiet_until_us = 0
@@ -172,16 +175,17 @@ class ShardTaker(Taker):
     def _timed_out(self, number: int) -> None:
         if self._session is None or not self._is_waiting or number != self._request_number:
             return
-        if self._session.is_closed or self.queue.is_idle:
+        if self.queue.is_lossless:
+            self._give_up()
+        elif self._session.is_closed or self.queue.is_idle:
             self.queue.quiet_until_us = self._clock.now_us + QUIET_US
             self._give_up()
         else:
             self._clock.after(PATIENCE_US, self._timed_out, number)
 
 
-def _queue_clients(count: int, of_run: OfRun) -> list[Client]:
+def _queue_clients(count: int, queue: MovingQueue, of_run: OfRun) -> list[Client]:
     seed, clock = of_run[:2]
-    queue = MovingQueue()
     queue.pushers += [ShardPusher(f"p{at}", clock, Random(f"{seed} p{at}"), *of_run[2:]) for at in range(2)]
     queue.takers += [ShardTaker(f"w{at}", clock, Random(f"{seed} w{at}"), *of_run[2:]) for at in range(count)]
     clients: list[ShardPusher | ShardTaker] = [*queue.pushers, *queue.takers]

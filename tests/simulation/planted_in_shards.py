@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from kvservice.commands.internal import shard_moves, shard_plans
+from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.scripts import runs
 from kvservice.shards import relay
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
 from kvservice.shards.publishing import Publishing
-from kvservice.shards.relayed import RelayedSession
 from kvservice.simulation import queues, swappers
 from kvservice.simulation.conditions import Conditions
 from kvservice.state_machine import machine, parcels, snapshot
@@ -108,6 +108,22 @@ def _mixed_parts() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def _keeps_late_elements() -> Iterator[None]:
+    """The owner is not told either, so that this does not depend on a race."""
+    with (
+        patch.object(relay.Relay, "_control", lambda *_arguments: None),
+        patch.object(BlockedClients, "give_back", lambda *_given: None),
+    ):
+        yield
+
+
+@contextmanager
+def _passes_moved_on() -> Iterator[None]:
+    with patch.object(relay, "RESENT", ()), rewritten(relay.Round._finish, "isinstance(reply.cause, Moved)", "False"):
+        yield
+
+
 class Mistake(NamedTuple):
     plant: Callable[[], AbstractContextManager[object]]
     rules: tuple[str, ...]
@@ -181,9 +197,8 @@ MISTAKES: Final = {
     "leaves blocked clients at the old owner": Mistake(
         lambda: rewritten(shard_moves._end_uses, "in waits.all()", "in ()"), ("only own keys",), TAKING
     ),
-    "keeps a relayed client blocked after it has left": Mistake(
-        lambda: patch.object(RelayedSession, "leave", lambda _session: None), ("queue",), TAKING
-    ),
+    "drops what was popped for a relayed client that has left": Mistake(_keeps_late_elements, ("queue",), TAKING),
+    "passes MOVED on to a plain client": Mistake(_passes_moved_on, ("any node serves",)),
     "relays a push again when its link has ended": Mistake(
         lambda: patch.object(relay, "_is_repeatable", lambda command: queues.KEY in command.args[1:2]),
         ("taken once", "queue"),

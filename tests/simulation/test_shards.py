@@ -9,7 +9,7 @@ from kvservice.simulation.field_clients import hashes_of
 from kvservice.simulation.lockers import register_of
 from kvservice.simulation.report import simulate
 from kvservice.simulation.shard_clients import Repeater
-from kvservice.simulation.shard_workloads import TAKER_FAULTS
+from kvservice.simulation.shard_workloads import LOSSLESS_FAULTS, TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
@@ -53,6 +53,11 @@ def test_a_queue_loses_and_repeats_nothing_and_tokens_rise_while_slots_move():
     clients = run_with(faults=TAKER_FAULTS, takers=3, lockers=3)
     assert len(clients["w0"].queue.taken) > 10
     assert len(register_of(clients.values()).holders) > 1
+
+
+def test_no_element_is_lost_when_blocked_clients_leave_while_slots_move():
+    clients = run_with(nodes=1, faults=LOSSLESS_FAULTS, pause_us=50_000, takers=4)
+    assert len(clients["w0"].queue.taken) > 10
 
 
 def test_jobs_and_deadlines_survive_moves():
