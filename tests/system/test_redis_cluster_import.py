@@ -23,6 +23,7 @@ from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.kvservice.commands.makers import KEYS
 from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, logged, redis_server, until
+from tests.kvservice.migration.test_import_live import until_more_rounds, writing
 from tests.kvservice.migration.test_round_trips import differences, export_for, random_calls
 
 RANGES = ((0, 4999), (5000, 10_999), (11_000, SLOTS - 1))
@@ -277,3 +278,30 @@ def test_an_import_fails_if_shards_are_added_while_it_follows_into_an_unprepared
         cluster.rebalance(2)
         following.terminate()
         following.ends_with(1, "shards were added during the import")
+
+
+@pytest.mark.nightly
+def test_commands_that_are_replayed_into_a_shard_run_once_through_a_failover(tmp_path: Path) -> None:
+    writes = "INCR rounds;RPUSH list{k} {n};SET text{k} {n} EX 9000;MULTI;INCR one;INCR other;EXEC"
+    with (
+        redis_server(tmp_path / "source") as source,
+        ShardProcesses(tmp_path, 1, 3, ("--enable-debug-command", "yes")) as cluster,
+    ):
+        cluster.prepare()
+        leader = cluster[0].leader()
+        with closing(Node(leader)) as first, Following(tmp_path, first, source.url) as following:
+            with writing(source, writes):
+                following.until_it_says("in sync")
+                until_more_rounds(source)
+                leader.kill()
+                until_more_rounds(source)
+                leader.environment["REDAN_COMPILED"] = "no"
+                leader.start()
+                until_more_rounds(source)
+            following.terminate()
+            following.ends_with(0, "nothing is left")
+        cluster[0].until_all_applied()
+        for process in cluster.nodes():
+            with closing(Node(process)) as node:
+                assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
+                assert node("PEXPIRETIME text1") == source("PEXPIRETIME text1")
