@@ -109,7 +109,10 @@ class UnroutedCommands:
         self, session: Session, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]
     ) -> bool:
         """Return whether the replies to the first of some commands are kept, and must not be delivered. Hot path."""
-        if (session.routing is not Routing.RELAYED and session not in self._kept) or session.is_closed:
+        # Without other shards, a session still submits on the ordinary path, where its next command could overtake
+        # a reply that is kept. It needs no keeping then, unless its leader has said so.
+        is_needed = session.routing is Routing.RELAYED and self._connections.has_other_shards
+        if not (is_needed or session in self._kept) or session.is_closed:
             return False
         kept = self._keep(session)
         is_partial = session.routing is Routing.RELAYED and (kept.leader_lacks_slots or self._table.lacks_slots)

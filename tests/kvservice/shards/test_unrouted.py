@@ -106,6 +106,12 @@ def test_a_follower_that_never_catches_up_says_try_again() -> None:
     assert client("INCR b", "INCR a", seconds=3) == ["TRYAGAIN", 2]
 
 
+def test_replies_stay_in_order_while_those_of_another_client_are_kept() -> None:
+    cluster = Lagging()
+    assert cluster.lag_behind_an_add("no plan")("INCR b") == []
+    assert Client(cluster.follower, Routing.RELAYED)("ECHO x", "SELECT 1") == [b"x", OK]
+
+
 def test_a_cluster_client_gets_moved_only_once_the_follower_can_name_the_owner() -> None:
     cluster = Lagging()
     cluster.lag_behind_an_add("one shard")
