@@ -9,7 +9,8 @@ What a blocking command has popped is offered first, and sent only when the call
 that, no client can have got it, so it is put back, as it is for a follower that has failed.
 
 Guarantees: a request is answered once. A command is refused with Moved, together with all
-others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here.
+others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here. Replies that
+would fill a link beyond half of the node's client memory, or cannot be encoded, are replaced by errors.
 Leaves to the caller: admitting the commands, and sending them again (shards/relay).
 """
 
@@ -17,9 +18,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, ReplyTooLong, within
 from kvservice.dispatch.internal_client import OnReplies
 from kvservice.errors import (
     Busy,
@@ -32,15 +35,26 @@ from kvservice.errors import (
     Unblocked,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
 from kvservice.shards.relay_messages import Action, Messages, Request
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
+
+TOO_LONG: Final = ErrorReply(
+    ReplyTooLong(
+        "the command was executed, but its reply is too long or too deeply nested to be relayed; ask for less, or use "
+        "the cluster port"
+    )
+)
+
+log = Log("shards")
 
 
 def watch_of(args: Args) -> bytes:
@@ -204,6 +218,10 @@ class Relayed:
     def _answer_or_offer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
         # A blocking command is alone in its request.
         if len(replies) > 1 or not self._replica.blocked.has_popped(request.commands[0], replies[0]):
+            # The replies share their values with the keyspace, whereas their encoding is a copy of each.
+            room_bytes = min(self._replica.this_node.buffers.bytes_max // 2, REPLY_BYTES_MAX) - link.queued_bytes
+            if size_of(replies) > room_bytes:
+                replies = within(replies, room_bytes, room_bytes, TOO_LONG)
             self._answer(link, request.number, taken, replies)
             return
         caller = self._callers[link]
@@ -219,7 +237,13 @@ class Relayed:
             if isinstance(replies[at], ErrorReply):
                 # Not at once, because an entry may be being applied.
                 self._replica.timers.soon(partial(self._connections.watches.forget, name))
-        messages.send(link, messages.REPLY, messages.encode((number, encode_replies(replies))))
+        try:
+            encoded = encode_replies(replies)
+        except Exception as error:
+            # An entry may be being applied, which must not be interrupted.
+            log.error(Event.REPLY_FAILED, address=link.name, error=repr(error), exc_info=error)
+            encoded = encode_replies([TOO_LONG] * len(replies))
+        messages.send(link, messages.REPLY, messages.encode((number, encoded)))
 
     def _control_received(self, link: Link, payload: bytes) -> None:
         control, caller = messages.decode_control(payload), self._callers.get(link)

@@ -62,6 +62,9 @@ class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of th
     )
 
 
+TOO_LONG: Final = ErrorReply(ReplyTooLong())
+
+
 class LongAnswer:
     """The unsent replies of a call that needs several responses."""
 
@@ -71,7 +74,7 @@ class LongAnswer:
 
     def evict(self) -> None:
         """Answer with errors in place of the long replies."""
-        self.replies[:] = _within(self.replies, 0, 0)
+        self.replies[:] = within(self.replies, 0, 0)
 
 
 class Backlog(deque[list[Args]]):
@@ -333,7 +336,7 @@ class ForwardedStream:
         except Exception as error:
             # If the stream ended over this, the other node would send a read again, with the same result.
             log.error(Event.REPLY_FAILED, address=self.peer, error=repr(error), exc_info=error)
-            return encode_replies([ErrorReply(ReplyTooLong())] * len(replies))
+            return encode_replies([TOO_LONG] * len(replies))
 
     def ended(self) -> None:
         """Handle the end of the stream, and drop all unsent replies."""
@@ -354,7 +357,7 @@ class ForwardedStream:
         """Send the replies of a call."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
             reply_bytes_max = min(REPLY_BYTES_MAX, self.replica.config.output_buffer_bytes_max + HEAD_BYTES)
-            replies = _within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
+            replies = within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
             answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
             self.replica.this_node.buffers.hold(answer, memory_of(replies))
         self._put(call_id, replies)
@@ -387,9 +390,8 @@ def _no_such_database(call: raft_pb2.ForwardCall) -> list[Reply]:
     return [error] * len(decode_commands(call.commands))
 
 
-def _within(replies: list[Reply], reply_bytes_max: int, left_bytes: int) -> list[Reply]:
+def within(replies: list[Reply], reply_bytes_max: int, left_bytes: int, error: ErrorReply = TOO_LONG) -> list[Reply]:
     """Return the replies with an error in place of each that is too long, by itself or behind those before it."""
-    error = ErrorReply(ReplyTooLong())
     kept: list[Reply] = []
     for reply in replies:
         size_bytes = size_of(reply)

@@ -13,6 +13,7 @@ from kvservice.commands.internal.shard_plans import GOAL
 from kvservice.errors import DeadlinePassed, Moved, ShuttingDown
 from kvservice.grpc.fast_path import CallBatch
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.node.client_buffers import ClientBuffers
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
 from kvservice.shards import relay_messages
@@ -447,6 +448,24 @@ def test_a_grpc_batch_that_one_shard_has_applied_is_not_submitted_again() -> Non
 def test_long_messages_go_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay_messages, "PIECE_BYTES", 7)
     assert cluster.client()(f"SET b {'x' * 100}", "GET b") == [OK, b"x" * 100]
+
+
+def test_replies_that_exceed_the_owners_client_memory_are_not_copied(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ClientBuffers, "bytes_max", 5000)
+    client, value = cluster.client(), b"x" * 1000
+    assert client(f"SET b {value.decode()}", *["GET b"] * 3, "INCR {b}2") == [OK, value, value, "UNKNOWN", 1]
+    for link in cluster.by_number[1].shards.links.inbound:
+        link.stream.queued_bytes = 2000
+    assert client("GET b", "INCR {b}2") == ["UNKNOWN", 2]
+
+
+def test_a_reply_that_cannot_be_encoded_fails_only_its_request(cluster: Cluster) -> None:
+    client = cluster.client()
+    script = b"redis.call('INCR', KEYS[1]) local t = 1 for i = 1, 5000 do t = {map = {a = t}} end return t"
+    cluster.home.connections.submit(client.session, [[b"EVAL", script, b"1", b"b"]], None)
+    assert client("GET b", seconds=0.1) == ["UNKNOWN", b"1"]
 
 
 def test_a_link_with_too_much_queued_takes_no_more(cluster: Cluster) -> None:
