@@ -110,13 +110,23 @@ class ShardRules:
         if machine.index <= self._indexes[number]:
             return False
         self._indexes[number] = machine.index
-        table, before = machine.tables.of(ShardTable), self.shards[number]
+        table = machine.tables.of(ShardTable)
         keys = [key for wait in machine.tables.of(BlockedClientTable).all() for key in wait.keys]
         for slot in self.used_slots:
             if not table.owns(slot):
                 keys += [key for database in machine.databases for key in database.values[slot]]
         if foreign := [key for key in keys if not table.owns(slot_of(key))]:
             raise RuleBroken("only own keys", f"shard {number} has or awaits {min(foreign)!r} without its slot")
+        return self._record(number, machine)
+
+    def paused(self, number: int, machine: Machine) -> bool:
+        """Like ``applied``, within a committed entry. A step of a move in it may be answered before the entry ends."""
+        table = machine.tables.of(ShardTable)
+        is_new = machine.index > self._indexes[number] and table.digest != self._digests[number]
+        return is_new and any(map(lt, self.shards[number].epochs, table.epochs)) and self._record(number, machine)
+
+    def _record(self, number: int, machine: Machine) -> bool:
+        table, before = machine.tables.of(ShardTable), self.shards[number]
         if table.digest == self._digests[number] or table.owned is None:
             return False
         self._digests[number] = table.digest

@@ -102,6 +102,12 @@ class ShardProcess(Process):
         if self._whole.shard_rules.applied(self._shard.number, self.machine):
             self._whole.parcel_given(self._shard)
 
+    def settle(self) -> None:
+        """After each event, also check an entry that has paused."""
+        if self.machine.is_paused and self._whole.shard_rules.paused(self._shard.number, self.machine):
+            self._whole.parcel_given(self._shard)
+        super().settle()
+
     def dial(self, address: str, receiver: Receiver) -> Stream:
         """Open a stream to a node of another shard."""
         return self._whole.routes.dial(self, address, receiver)
@@ -286,7 +292,9 @@ class ShardedWorld(Shard):
         """Inject the faults that can do harm only while a parcel is on its way, which is a few milliseconds."""
         kinds = self._shard_faults if self._has_faults else []
         if "late step" in kinds and source.calls and self.random.random() < 0.3:
-            self.clock.after(1, source.ask_leader, self.random.choice(source.calls))
+            # Most calls are parts, but an old FORGET is what could empty the outbox now.
+            forgets = [call for call in source.calls if call[0][0] == FORGET and self.random.random() < 0.5]
+            self.clock.after(1, source.ask_leader, self.random.choice(forgets or source.calls))
         if "transfer in a move" in kinds and self.random.random() < 0.5:
             self.clock.after(1 + self.random.randrange(2_000), FAULTS["transfer"], source)
         elif "new leader between parts" in kinds and self.random.random() < 0.5:
