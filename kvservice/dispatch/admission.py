@@ -12,12 +12,13 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.lookup import raw_of
+from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
 
@@ -66,6 +67,20 @@ def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError |
         return None
     nodes = "one node" if is_alone else "a cluster"
     return RequestError(f"'{name}' is {size} bytes long, and {nodes} takes commands of at most {allowed} bytes")
+
+
+def missing_database(table: CommandTable, spec: CommandSpec, args: Args, databases: int) -> RequestError | None:
+    """Return the error for a wrapper that selects a database which this node lacks, or None.
+
+    The node that built it may have more databases. In the log, it would stop every member that has as few as this one.
+    """
+    if spec.take_apart is None:
+        return None
+    if spec.inside is None:
+        return missing_database(table, table.spec_for(args[COMMAND_AT:]), args[COMMAND_AT:], databases)
+    if any(command[0].upper() == b"SELECT" and int(command[1]) >= databases for command in spec.inside(args)):
+        return RequestError("DB index is out of range")
+    return None
 
 
 def too_new(spec: CommandSpec) -> NewerVersionNeeded:

@@ -17,6 +17,7 @@ from kvservice.dispatch.admission import (
     QUEUED_BYTES_MAX,
     answered,
     length_of,
+    missing_database,
     ping_of_subscriber,
     refusal,
     too_long,
@@ -99,6 +100,8 @@ class Admitter:
                 return error
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
+        if error is None and session.is_trusted:
+            error = missing_database(replica.table, spec, args, len(replica.machine.databases))
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")

@@ -130,20 +130,22 @@ class Planning:
         if is_outdated and self._map.is_reachable(HOME) and self._links.is_serving:
             self._ask(HOME, [REGISTER, b"%d" % self._number, *map(str.encode, (cluster_id, *addresses))])
 
-    def _is_reached(self, plan: Plan) -> bool:
-        return not any(shard.may_own and not self._is_at_goal(plan, shard.number) for shard in plan.shards)
+    def _is_reached(self, plan: Plan, without: int | None = None) -> bool:
+        others = [shard for shard in plan.shards if shard.number != without]
+        return not any(shard.may_own and not self._is_at_goal(plan, shard.number) for shard in others)
 
     def _is_at_goal(self, plan: Plan, number: int) -> bool:
         report = self._map.report_of(number)
         return report is not None and report.is_at_goal and report.goal_version == plan.goal_version
 
     def _registration(self, number: int) -> list[bytes]:
-        """Let a new cluster replace a leaving shard that is lost, once the active shards have all slots.
+        """Let a new cluster replace a leaving shard that is lost, once all other shards are at the goal.
 
-        The plan would otherwise wait for ever. The lost shard may have a parcel left, but then reaches nobody.
+        The plan would otherwise wait for ever. The lost shard may have a parcel left, but then reaches nobody. Another
+        leaving shard may still have a parcel that the lost one took and passed on; the new cluster would load it again.
         """
         plan = self._map.plan
-        if plan is None or self._map.is_reachable(number) or not all(self._is_at_goal(plan, it) for it in plan.active):
+        if plan is None or self._map.is_reachable(number) or not self._is_reached(plan, without=number):
             return [REGISTER]
         return [REPLACE, b"%d" % plan.goal_version]
 

@@ -22,7 +22,7 @@ REDAN.SHARD.READ is a read that answers a shard's plan, or null.
 
 Guarantees: all can be repeated after an unknown outcome, except that GOAL then reports a changed plan.
 Leaves to the caller: proposing DONE only when every shard that may own slots has reported that it is at this goal,
-and REPLACE only when every active shard has.
+and REPLACE only when all but the lost one have.
 """
 
 from __future__ import annotations

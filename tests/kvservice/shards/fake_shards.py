@@ -45,9 +45,9 @@ class End:
 class Node(Bench):
     """The only node of a shard, or a copy of it."""
 
-    def __init__(self, network: Network, number: int, cluster_id: str, address: str) -> None:
+    def __init__(self, network: Network, number: int, cluster_id: str, address: str, **settings: object) -> None:
         self.network = network
-        super().__init__(name=address.partition(":")[0], shard=number, home="a:1" if number else "")
+        super().__init__(name=address.partition(":")[0], shard=number, home="a:1" if number else "", **settings)
         self.machine.tables.of(FeatureLevel).raise_to(3)
         self.members = [MemberView(self.config.name, True, "", address)]
         self.replica.this_node.group = SimpleNamespace(cluster_id=cluster_id, members=lambda: self.members)
@@ -88,8 +88,8 @@ class Network:
         self.dialed: list[str] = []
         self.home = self.add(0, "home", "a:1")
 
-    def add(self, number: int, cluster_id: str, address: str) -> Node:
-        node = self.nodes[address] = Node(self, number, cluster_id, address)
+    def add(self, number: int, cluster_id: str, address: str, **settings: object) -> Node:
+        node = self.nodes[address] = Node(self, number, cluster_id, address, **settings)
         return node
 
     def prepare(self) -> None:

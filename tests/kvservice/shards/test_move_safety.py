@@ -14,6 +14,7 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK
+from kvservice.protocol.session import Routing
 from kvservice.state_machine import parcels
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import request_ids
@@ -98,6 +99,26 @@ def test_a_member_with_too_few_databases_stops_at_a_parcel_or_a_transaction():
         apply(member, raising(3))
         with pytest.raises(TooFewDatabases, match="--databases 6"):
             apply(member, *commands)
+
+
+def test_a_transaction_of_level_2_in_a_missing_database_replays_as_released():
+    member = Machine(TABLE, 4, Random)
+    apply(member, raising(2))
+    apply(member, encoded("REDAN.EXEC", "", 3, "SET", "a", 1, 2, "SELECT", 5, 3, "SET", "b", 1), encoded("SET", "c", 1))
+    assert sorted(key for key, _value in member.databases[0].items()) == [b"a", b"c"]
+
+
+def test_a_relayed_transaction_in_a_database_that_the_owner_lacks_is_refused():
+    network = Network()
+    network.prepare()
+    other = network.add(1, "one", "b:1", databases=32)
+    network.run(1)
+    client = other.peer()
+    client.routing = Routing.RELAYED
+    other.send(client, "MULTI", "SET a 1", "SELECT 20", "SET a 2", "EXEC")
+    network.run(1)
+    assert "DB index is out of range" in texts(client.taken())[-1]
+    assert network.home.say("GET a") == [None]
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -190,3 +211,34 @@ def test_a_new_cluster_replaces_a_lost_shard_that_is_removed_unless_a_slot_is_lo
     plan = network.home.table.plan
     expected = ("one", "leaving", False) if has_slot else ("new", "registered", True)
     assert (plan.shard(1).cluster_id, plan.shard(1).state, plan.is_done) == expected
+
+
+def test_a_lost_shard_is_not_replaced_while_another_leaving_shard_still_has_a_parcel_for_it():
+    network = Network()
+    network.prepare()
+    lost, slow = network.add(1, "one", "b:1"), network.add(2, "two", "c:1")
+    network.run(1)
+    network.set_goal(bytes(2 * (slot == SLOT) for slot in range(SLOTS)), 0, 1, 2)
+    network.run(3)
+    assert slow.say("SET a old", 0.1) == [OK]
+
+    # Shard 1 takes the slot and passes it on, while shard 2 has no leader to empty its outbox.
+    slow.shards.mover._forget = lambda *_args: setattr(slow.node, "is_leader", False)
+    network.set_goal(bytes(slot == SLOT for slot in range(SLOTS)), 0, 1, 2)
+    network.run(3)
+    assert (lost.table.owns(SLOT), slow.table.outbox.target) == (True, 1)
+    del slow.shards.mover._forget
+    network.set_goal(bytes(SLOTS), 0)
+    network.run(3)
+    assert network.home.table.owns(SLOT)
+
+    network.nodes.pop("b:1").shards.stop()
+    new = network.add(1, "new", "d:1")
+    taken = []
+    new.table.on_move.append(taken.append)
+    network.run(5)
+    slow.node.is_leader = True
+    slow.shards.mover._leader_changed()
+    network.run(10)
+    plan = network.home.table.plan
+    assert (taken, plan.shard(1).cluster_id, plan.is_done) == ([], "new", True)

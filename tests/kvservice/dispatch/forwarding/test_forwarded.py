@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvservice.dispatch.forwarding import forwarded as forwarded_module
+from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
 from replication.errors import Stopped
@@ -27,6 +28,26 @@ def test_a_database_that_the_leader_does_not_have_is_an_error_of_the_call() -> N
     [answer] = response.replies
     assert answer.call_id == 7
     assert texts(decode_replies(answer.replies)) == ["ERR DB index is out of range"] * 2
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "REDAN.EXEC  3 SET k 1 2 select 16 3 SET k 2",
+        "REDAN.ONCE id REDAN.EXEC  3 SET k 1 2 SELECT 16 3 SET k 2",
+        "REDAN.EXEC.SCRIPTED  3 SET k 1 2 SELECT 16 3 EVAL return 0",
+    ],
+)
+def test_a_transaction_that_selects_a_database_which_the_leader_does_not_have_is_refused(line: str) -> None:
+    cluster = cluster_led_by_n1(databases=16)
+    link = link_from(cluster, "n2")
+    call = raft_pb2.ForwardCall(call_id=7, session_id=1, commands=encode_command(line.encode().split(b" ")))
+    link.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
+    cluster.benches["n1"].turn()
+    response = link.stream.next_response()
+    assert response is not None
+    [error] = texts(decode_replies(response.replies[0].replies))
+    assert "DB index is out of range" in error
 
 
 def test_a_reply_that_no_message_can_carry_is_an_error_and_the_others_of_its_call_are_not(
