@@ -3,7 +3,7 @@
 Calls with scripts gather until the whole log is applied and the previous batch of scripts is answered. They then run
 on a draft (dispatch/scripts/runs), and their writes are proposed as the next entry. Nothing may come in between,
 because the scripts have read the state before it. Their replies are sent when that entry is applied or, if they wrote
-nothing, after a ReadIndex round.
+nothing and nothing has just expired, after a ReadIndex round.
 
 A batch that takes long runs in slices. Between them the draft is closed, so reads of other clients go on and see
 committed data. After ``busy_ms``, unless that is 0, the node refuses commands as busy. After ``limit_ms`` the script is
@@ -277,10 +277,23 @@ class ScriptScheduler:
             # Other entries may be applied during the ReadIndex round.
             for report in reports:
                 report()
+            if self._may_have_seen_expiry(batch.stamp_ms):
+                # An entry without writes records the time, or a leader with a slower clock would bring the key back.
+                batch.select(0)
         for db, key in self._draft.misses:
             self._runner.machine.notifications.on_miss(db, key)
         self._sent = batch
         self._router.send_off(batch)
+
+    def _may_have_seen_expiry(self, stamp_ms: int) -> bool:
+        """Return whether a key or field may have expired at a time that the log has not reached."""
+        machine = self._runner.machine
+        for database in machine.databases if stamp_ms > machine.clock.stamp_ms else ():
+            if database.expiry_count and (due_ms := database.expiry.next_expiry_ms()) and due_ms <= stamp_ms:
+                return True
+            if len(database.expiring_hashes) and database.expiring_hashes.range(0, 1)[0][1] <= stamp_ms:
+                return True
+        return False
 
     def _requeue_rest(self, batch: Batch) -> None:
         """Keep in a batch only the commands that have run."""
