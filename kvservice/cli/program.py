@@ -105,9 +105,7 @@ def dev(
     ] = None,
     shards: Annotated[
         int | None,
-        typer.Option(
-            "--shards", metavar="N", min=1, max=9, help="Run N shards (experimental), by default of one node each."
-        ),
+        typer.Option("--shards", metavar="N", min=1, max=9, help="Run N shards, by default of one node each."),
     ] = None,
     directory: Annotated[
         Path | None, typer.Option("--dir", metavar="DIR", help="Keep the data here; by default it is temporary.")

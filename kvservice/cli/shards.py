@@ -25,7 +25,7 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
 
 app = typer.Typer(
-    help="Divide the keys among several shards (experimental).",
+    help="Divide the keys among several shards.",
     no_args_is_help=True,
     epilog=examples("redan ctl shard prepare", "redan ctl shard add 1 2", "redan ctl shard list"),
 )

@@ -154,8 +154,8 @@ class Config(BaseModel):
     admin_hosts: HostNames = _node((), "Host names that the console and the HTTP API accept, besides localhost.")
     resp_tls_addr: OptionalListening = _node(None, "TLS listen address for Redis clients, in addition to resp_addr.")
     cluster_addr: OptionalListening = _node(
-        None, "Listen address for Redis Cluster clients of a cluster with shards (experimental). It answers MOVED for "
-        "the keys of other shards, whereas resp_addr relays them.",
+        None, "Listen address for Redis Cluster clients of a cluster with shards. It answers MOVED for the keys "
+        "of other shards, whereas resp_addr relays them.",
     )  # fmt: skip
     cluster_tls_addr: OptionalListening = _node(
         None, "TLS listen address for Redis Cluster clients, like cluster_addr."
@@ -205,8 +205,7 @@ class Config(BaseModel):
         "data directory is empty or damaged.",
     )  # fmt: skip
     shard: Whole = _cluster(
-        0, "Number of the shard that this node's cluster is (experimental). A cluster without shards is shard 0.",
-        ge=0, le=31,
+        0, "Number of the shard that this node's cluster is. A cluster without shards is shard 0.", ge=0, le=31,
     )  # fmt: skip
     home: Addresses = _cluster(
         (), "Peer addresses of members of shard 0, as host:port,…. Every other shard needs them, to register and to "

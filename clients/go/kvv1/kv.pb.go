@@ -8823,7 +8823,7 @@ func (x *KeyRange) GetEnd() []byte {
 // A position in the log, between two changes.
 type WatchPosition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Index of an entry.
+	// Index of an entry. With shards, the bits above the 48 lowest hold the number of the shard.
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// The number of changes in that entry that precede the position.
 	Place         uint32 `protobuf:"varint,2,opt,name=place,proto3" json:"place,omitempty"`

@@ -1757,7 +1757,7 @@ pub struct KeyRange {
 /// A position in the log, between two changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchPosition {
-    /// Index of an entry.
+    /// Index of an entry. With shards, the bits above the 48 lowest hold the number of the shard.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// The number of changes in that entry that precede the position.
