@@ -47,6 +47,8 @@ RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable)
 FIRST_PAUSE_SECONDS: Final = 0.002
 PAUSE_SECONDS_MAX: Final = 0.05
 """The pause before another attempt doubles up to this. A change of the map ends it early."""
+BLOCKED_SECONDS: Final = 1.0
+"""A command that has blocked this long was with its owner, so the refusals before then no longer count against it."""
 
 
 class Routed(NamedTuple):
@@ -80,8 +82,8 @@ class Round:
         self._unsent = [*range(len(commands))]
         """The positions of the commands for the next attempt."""
         self._parts_away = 0
-        self._pause_s, self._paused_at_s = FIRST_PAUSE_SECONDS, 0.0
-        self._patience_s = relay.replica.config.leader_wait_ms / 1000
+        self._sent_at_s = self._paused_at_s = 0.0
+        self._renew_patience()
         self.blocks = False
         """Whether the round is one command that may block."""
         self.since_s = 0.0
@@ -92,8 +94,14 @@ class Round:
         self.control: Callable[[Action], None] = lambda _action: None
         """Acts on the request of a round that blocks."""
 
+    def _renew_patience(self) -> None:
+        self._pause_s = FIRST_PAUSE_SECONDS
+        self._patience_s = self._relay.replica.config.leader_wait_ms / 1000
+
     def send(self) -> None:
         """Make an attempt."""
+        if self.blocks:
+            self._sent_at_s = self._relay.replica.timers.now()
         shard_map = self._relay.map
         parts: dict[int, list[int]] = {}
         for at in self._unsent:
@@ -120,6 +128,8 @@ class Round:
             return
         # This may be called while an entry is applied, so nothing else happens before the next turn.
         timers = self._relay.replica.timers
+        if self.blocks and timers.now() - self._sent_at_s > BLOCKED_SECONDS:
+            self._renew_patience()
         if not self._unsent or self._patience_s <= 0 or self.is_last_attempt or self.is_obsolete():
             timers.soon(self._finish)
             return

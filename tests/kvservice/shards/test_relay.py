@@ -237,6 +237,21 @@ def test_a_blocked_client_waits_anew_wherever_its_slot_goes() -> None:
     assert client() == [[b"b", b"x"], b"later"]
 
 
+def test_short_outages_of_the_owner_do_not_add_up_for_a_client_that_is_blocked_for_long(cluster: Cluster) -> None:
+    client = cluster.client()
+    assert client("BLPOP b 0") == []
+    for owner in (2, 1, 2, 1):
+        # The slot arrives, but the node that the client is connected to has no link to its owner for a while.
+        links = cluster.home.shards.links
+        links.to = lambda number, to=links.to, owner=owner: None if number == owner else to(number)
+        cluster.plan(b=owner)
+        assert client(seconds=1) == []
+        del links.to
+        assert client(seconds=3) == []
+    assert cluster.client(2)("RPUSH b x") == [1]
+    assert client() == [[b"b", b"x"]]
+
+
 def test_xread_misses_no_entry_that_is_added_before_it_waits_anew(cluster: Cluster) -> None:
     reader = cluster.client()
     cluster.client(1)("XADD b 1 f old")
