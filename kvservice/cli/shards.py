@@ -132,7 +132,7 @@ def rebalance(
     """Give all active shards equally many slots, moving as few as possible."""
     deadline_s = monotonic() + timeout
     if shards is not None and not dry_run:
-        _wait_for_registration(connection, shards, deadline_s)
+        _wait_for_new_shards(connection, shards, deadline_s)
     change = {"shards": shards or 0}
     left_s = max(deadline_s - monotonic(), 1.0)
     _carry_out(connection, output, left_s, no_wait, rebalance=change, dry_run=dry_run, allow_pause=allow_pause)
@@ -215,12 +215,16 @@ def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str],
         sleep(POLL_SECONDS)
 
 
-def _wait_for_registration(connection: Connection, count: int, deadline_s: float) -> None:
-    """Return when shards 0 to ``count - 1`` are known, or at the deadline. The plan then names what is missing."""
+def _wait_for_new_shards(connection: Connection, count: int, deadline_s: float) -> None:
+    """Return when shards 0 to ``count - 1`` can be used, or at the deadline. The plan then names what is missing."""
+
+    def missing(listed: Any) -> set[int]:
+        return set(range(count)) - {it.number for it in listed.shards if not (it.state == "registered" and it.problem)}
+
     listed = attempt(_lister(connection, min(deadline_s - monotonic(), CALL_SECONDS)))
-    if listed.shards and (missing := set(range(count)) - {shard.number for shard in listed.shards}):
-        complain(f"waiting for shard {min(missing)} to register")
-        any(missing <= {shard.number for shard in it.shards} for it in _lists_until(connection, deadline_s, complain))
+    if listed.shards and missing(listed):
+        complain(f"waiting for shard {min(missing(listed))} to register and answer")
+        all(map(missing, _lists_until(connection, deadline_s, complain)))
 
 
 def _carry_out(connection: Connection, output: OutputFormat, timeout_s: float, no_wait: bool, **fields: Any) -> None:

@@ -1,6 +1,7 @@
 """The gRPC shard service: lists the shards, and turns an operator's request into a plan.
 
-Guarantees: a plan is written only if the one that it was computed from is still current.
+Guarantees: a plan is written only if the one that it was computed from is still current, and the shards that it uses
+for the first time can be reached.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls). The leaders of the shards move
 the slots.
 Reference: redan/shard/v1/shard.proto.
@@ -27,12 +28,14 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.shards.goals import LARGE_SLOT_BYTES, Goal, even_goal, goal_of_stop, goal_with_move
-from kvservice.state_machine.shard_plan import HOME, SHARDS_MAX, Plan, Shard, runs_of
+from kvservice.state_machine.shard_plan import HOME, SHARDS_MAX, Plan, Shard, ShardState, runs_of
 from redan.shard.v1 import shard_pb2 as pb
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["ShardService"]
 COPY_SECONDS: Final = 2.0
 """How long a call waits for this node to get the plan that shard 0 has."""
+REACH_SECONDS: Final = 5.0
+"""How long a call waits for a link to a shard that has just registered."""
 POLL_SECONDS: Final = 0.02
 
 
@@ -91,9 +94,12 @@ class ShardService:
         if (report := shard_map.report_of(number)) is not None:
             described.keys, described.used_bytes = report.keys, report.used_bytes
             described.leader, described.problem = report.leader, report.waiting
-        if shard.may_own and not shard_map.is_reachable(number):
-            described.leader, described.problem = "", shard_map.problems.get(number) or "it has not answered yet"
+        if shard.state is not ShardState.RETIRED and not shard_map.is_reachable(number):
+            described.leader, described.problem = "", self._why_unreachable(number)
         return described
+
+    def _why_unreachable(self, number: int) -> str:
+        return self._node.shard_map.problems.get(number) or "it has not answered yet"
 
     async def prepare_shards(self, request: pb.PrepareShardsRequest, context: CallContext) -> pb.PrepareShardsResponse:
         """Turn the rules on or off."""
@@ -113,6 +119,7 @@ class ShardService:
             raise PlanRefused(NOT_PREPARED)
         owners = self._owners(plan)
         goal = _goal_of(request, plan, owners, ())
+        await self._reach_new_shards(plan, goal)
         # A stop moves nothing, so it works while a shard is down.
         sizes = await self._sizes(owners) if goal.by_slot != owners else {}
         large = {slot: size for slot, size in sizes.items() if size.size_bytes > LARGE_SLOT_BYTES}
@@ -146,6 +153,18 @@ class ShardService:
                 return shard_map.plan
             await asyncio.sleep(POLL_SECONDS)
         raise Overloaded(f"this node does not have the current plan yet; try again, or ask a node of shard {HOME}")
+
+    async def _reach_new_shards(self, plan: Plan, goal: Goal) -> None:
+        """Raise PlanRefused if a goal adds a shard that does not serve. Until it did, no plan at all could end."""
+        new = [it.number for it in plan.shards if it.number in goal.active and it.state is ShardState.REGISTERED]
+        for _ in range(int(REACH_SECONDS / POLL_SECONDS)):
+            if not (new := [number for number in new if not self._node.shard_map.is_reachable(number)]):
+                return
+            await asyncio.sleep(POLL_SECONDS)
+        raise PlanRefused(
+            f"shard {new[0]} has registered, but cannot be reached ({self._why_unreachable(new[0])}). A new shard must "
+            "be running and empty; see the logs of its nodes"
+        )
 
     async def _sizes(self, owners: bytes) -> dict[int, Size]:
         """Return the sizes of the slots that have keys. Raise RedanError."""

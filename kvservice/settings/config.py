@@ -311,7 +311,10 @@ class Config(BaseModel):
         unit="seconds", ge=0, le=31_536_000,
     )  # fmt: skip
 
-    databases: Whole = _memory(16, "Number of databases that SELECT can choose from.", ge=1, le=1024)
+    databases: Whole = _memory(
+        16, "Number of databases that SELECT can choose from. Use a database only once every member has it.", ge=1,
+        le=1024,
+    )  # fmt: skip
     maxmemory: Size = _memory(
         0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",
         mutable=True, ge=0,

@@ -9,6 +9,7 @@ import pytest
 
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.state_machine.shard_plan import HOME_SLOT
+from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 
@@ -67,6 +68,28 @@ def test_a_cluster_grows_and_shrinks_as_the_dry_run_says_and_keeps_a_large_slot_
         assert (states(cluster), key_counts(cluster)) == (["active", "retired"], [len(KEYS) + 1, 0])
         cluster.shard_ctl("prepare", "--undo")
         assert cluster_port_client(cluster.nodes()[0]).mget(KEYS) == [b"v"] * len(KEYS)
+
+
+@pytest.mark.parametrize("fault", ["down", "has keys"])
+def test_a_new_shard_that_cannot_take_slots_is_refused(tmp_path, fault):
+    """Once it was active, no plan could end without it, and commands that need all shards failed."""
+    with ShardProcesses(tmp_path) as cluster:
+        cluster.prepare()
+        home = cluster[0]["n1"]
+        with ClusterProcesses(cluster.folder_of(1), 1) as other:
+            if fault == "has keys":
+                other["n1"].client().set("old", "value")
+            other["n1"].stop()
+            other["n1"].environment = {"REDAN_SHARD": "1", "REDAN_HOME": home.peer_address}
+            other["n1"].launch()
+            cluster[0].until(lambda: states(cluster) == ["active", "registered"], "the registration")
+            if fault == "down":
+                other["n1"].wait_until_ready()
+                other["n1"].kill()
+            cluster[0].until(lambda: listed(cluster)["shards"][1]["problem"], "the problem to be shown")
+            assert "must be running and empty" in refusal(cluster, "add", "1")
+            assert (states(cluster), listed(cluster)["is_done"]) == (["active", "registered"], True)
+            assert home.client().dbsize() == 0
 
 
 def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
