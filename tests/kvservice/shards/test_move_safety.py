@@ -241,4 +241,5 @@ def test_a_lost_shard_is_not_replaced_while_another_leaving_shard_still_has_a_pa
     slow.shards.mover._leader_changed()
     network.run(10)
     plan = network.home.table.plan
-    assert (taken, plan.shard(1).cluster_id, plan.is_done) == ([], "new", True)
+    assert (taken, plan.shard(1).cluster_id, plan.is_done) == ([], "one", False)
+    assert "shard 1 cannot be reached" in slow.shards.mover.waiting_for
