@@ -33,6 +33,8 @@ app = typer.Typer(
 CALL_SECONDS: Final = 120.0
 """For computing a plan, which measures every slot."""
 POLL_SECONDS: Final = 0.2
+POLLS_BEFORE_COMPLAINT: Final = 5
+"""A problem that passes sooner is part of an ordinary move, such as a link that is being opened."""
 RANGES_SHOWN: Final = 4
 GOES_ON: Final = "It goes on; see `redan ctl shard list`, or end it with `redan ctl shard stop`"
 RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
@@ -198,10 +200,10 @@ def _lister(connection: Connection, timeout_s: float) -> Callable[[], Any]:
 
 
 def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str], None]) -> Iterable[Any]:
-    """Yield the shards again and again. A failure is shown once and waited out, because nodes may restart."""
+    """Yield the shards again and again. A lasting problem is shown once and waited out, because nodes may restart."""
     from kvservice.cluster.client import CallFailed
 
-    said: set[str] = set()
+    times_seen: dict[str, int] = {}
     while (left_s := deadline_s - monotonic()) > 0:
         try:
             listed = _lister(connection, min(left_s, 10.0))()
@@ -209,9 +211,10 @@ def _lists_until(connection: Connection, deadline_s: float, say: Callable[[str],
             problems = set(_problems(listed))
         except CallFailed as error:
             problems = {str(error)}
-        for problem in sorted(problems - said):
-            say(problem)
-        said = problems
+        times_seen = {problem: times_seen.get(problem, 0) + 1 for problem in sorted(problems)}
+        for problem, times in times_seen.items():
+            if times == POLLS_BEFORE_COMPLAINT:
+                say(problem)
         sleep(POLL_SECONDS)
 
 
