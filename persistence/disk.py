@@ -20,6 +20,7 @@ from typing import Final, Literal, Protocol, TypeVar
 
 from persistence.dsync import honours_dsync
 from persistence.errors import DiskFailed
+from persistence.portable import DSYNC_FLAG, drop_cached_pages, sync_data, sync_file
 
 OpenMode = Literal["read", "write", "create"]
 """read: must exist. write: must exist, read and write. create: read and write, emptied when it exists."""
@@ -249,35 +250,33 @@ class RealDisk:
         """Write and sync, in one system call where possible, which releases the GIL once instead of twice."""
         has_dsync = self.has_dsync
         try:
-            written = os.pwritev(handle, buffers, offset, os.RWF_DSYNC if has_dsync else 0)
+            written = os.pwritev(handle, buffers, offset, DSYNC_FLAG if has_dsync else 0)
             expected = sum(map(len, buffers))
             if written != expected:
                 _write_rest(handle, b"".join(buffers), written, offset)
                 has_dsync = False
             if not has_dsync:
-                os.fdatasync(handle)
+                sync_data(handle)
         except OSError as error:
             raise self._failed("pwrite+fdatasync", self.name_of(handle), error) from error
 
     def fdatasync(self, handle: int) -> None:
         """Make the content and length of the file durable."""
         try:
-            os.fdatasync(handle)
+            sync_data(handle)
         except OSError as error:
             raise self._failed("fdatasync", self.name_of(handle), error) from error
 
     def fsync(self, handle: int) -> None:
         """Make the file with all its metadata durable."""
         try:
-            os.fsync(handle)
+            sync_file(handle)
         except OSError as error:
             raise self._failed("fsync", self.name_of(handle), error) from error
 
     def drop_cached(self, handle: int) -> None:
         """Advise the kernel to drop the file's clean pages from the page cache. Never fails."""
-        # This is only advice, so an error is no reason to stop the log.
-        with suppress(OSError):
-            os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
+        drop_cached_pages(handle)
 
     def rename(self, source: Path, target: Path) -> None:
         """Give a file another name, replacing what had that name."""
@@ -319,7 +318,7 @@ class RealDisk:
     def fsync_dir(self, directory: Path) -> None:
         """Make the names of a directory durable. From the second time on this needs no free descriptor."""
         try:
-            os.fsync(self._directory(directory))
+            sync_file(self._directory(directory))
         except PermissionError:
             # The parent of a data directory may be one that this user can search and not read. There is no descriptor
             # of it to sync, so all file systems are synced: that happens once, when the directory is made.

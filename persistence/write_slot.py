@@ -1,4 +1,4 @@
-"""Hands work to the log's writer thread: one frame or job at a time, with completion signalled through an eventfd.
+"""Hands work to the log's writer thread: one frame or job at a time, with completion signalled through a pipe.
 
 This is the Python fallback of persistence/durable.pyx. The compiled version writes without the GIL, but supports only
 the real disk, so any other `Disk` uses this one.
@@ -37,13 +37,14 @@ class WriteSlot:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._orders: SimpleQueue[FrameWrite | Job | None] = SimpleQueue()
-        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._done_reader, self._done_writer = os.pipe()
+        os.set_blocking(self._done_reader, False)
         self._seconds = 0.0
         self._error: Exception | None = None
 
     def fileno(self) -> int:
         """Return the descriptor that is readable when ``take`` has a result."""
-        return self._event
+        return self._done_reader
 
     def write(self, frame: FrameWrite) -> None:
         """Have a frame written."""
@@ -68,7 +69,7 @@ class WriteSlot:
     def take(self) -> float | None:
         """Return the seconds that the finished write took; None if nothing has finished. Raises the work's error."""
         try:
-            os.eventfd_read(self._event)
+            os.read(self._done_reader, 1)
         except BlockingIOError:
             return None
         error, self._error = self._error, None
@@ -90,11 +91,12 @@ class WriteSlot:
     def finish(self, error: Exception | None) -> None:
         """Say that the job which ``serve`` returned has ended, and how."""
         self._error = error
-        os.eventfd_write(self._event, 1)
+        os.write(self._done_writer, b"!")
 
     def close(self) -> None:
-        """Close the eventfd. The thread must have ended."""
-        os.close(self._event)
+        """Close the pipe. The thread must have ended."""
+        os.close(self._done_reader)
+        os.close(self._done_writer)
 
 
 def write_slot_for(disk: Disk) -> Any:

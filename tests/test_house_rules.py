@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.harness.linux_only import LINUX_ONLY
+
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("kvservice", "replication", "persistence")
 CYTHON_SUFFIXES = (".pyx", ".pxd", ".pxi")
@@ -302,6 +304,14 @@ def test_the_keyspace_and_the_raft_core_do_not_import_the_node() -> None:
 def test_persistence_does_not_import_asyncio() -> None:
     wrong = [path for path in source_files("persistence") if "asyncio" in outline_of(path).imports]
     assert wrong == []
+
+
+def test_only_one_module_uses_the_names_that_only_linux_has_or_syncs_a_file() -> None:
+    names = {**LINUX_ONLY, "os": LINUX_ONLY["os"] + "|fsync"}
+    uses = (rf"\b{module}\.({pattern})\b|^from {module} import .*\b({pattern})\b" for module, pattern in names.items())
+    use = re.compile("|".join(uses), re.MULTILINE)
+    users = [path for path in source_files(*PACKAGES) if path.suffix == ".py" and use.search(path.read_text())]
+    assert [named(path) for path in users] == ["persistence/portable.py"]
 
 
 def test_gateway_and_grpc_never_import_each_other() -> None:

@@ -1,4 +1,4 @@
-"""Say below the log of `make run` that the node is ready, and what to type first: `greet.py PID`, beside the node.
+"""Say below the log of `make run` that the node is ready, and what to type first: `greet.py PID`, a child of the node.
 
 Guarantees: ends when the node is ready or gone, and after a minute in any case; asks past every proxy.
 Leaves to the caller: giving the process id of the node, and running it with the node's environment.
@@ -46,7 +46,7 @@ def main() -> None:
     node = int(sys.argv[1])
     config = load_config({}, os.environ).config
     ends = time.monotonic() + WAIT_SECONDS_MAX
-    while time.monotonic() < ends and os.path.exists(f"/proc/{node}"):
+    while time.monotonic() < ends and os.getppid() == node:
         if is_ready(config):
             print(f"\nReady. In another terminal: {first_command(config)}\n", flush=True)
             return

@@ -21,6 +21,7 @@ import aiofiles.os
 
 from kvservice.backup.errors import StoreError, UsageError
 from kvservice.settings.written_text import bare
+from persistence.portable import sync_file
 
 INCOMING: Final = ".incoming"
 """Files are written here and then renamed."""
@@ -97,7 +98,7 @@ class DirectoryStore:
                 async with aiofiles.open(temporary, "wb", opener=open_private) as file:
                     await file.write(content)
                     await file.flush()
-                    await asyncio.to_thread(os.fsync, file.fileno())
+                    await asyncio.to_thread(sync_file, file.fileno())
                 await aiofiles.os.replace(temporary, path)
             except BaseException:
                 with suppress(OSError):
@@ -156,6 +157,6 @@ def _make_folder(folder: Path) -> None:
 def _sync_folder(folder: Path) -> None:
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)

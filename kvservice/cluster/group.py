@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
-from time import CLOCK_BOOTTIME, clock_gettime_ns
 from typing import Final, NamedTuple
 
 from kvservice.cluster.addresses import AddressUpdater
@@ -44,6 +43,7 @@ from kvservice.snapshots.taking import Snapshots
 from persistence.data_dir import DataDir
 from persistence.disk import Disk
 from persistence.errors import StorageError
+from persistence.portable import boot_clock_ms
 from persistence.wal import Wal
 from replication.busy_peers import BusyPeers
 from replication.core.membership import Configuration
@@ -205,7 +205,7 @@ class RaftGroup:
             self._replica.runner,
             self._peers.peers,
             wall_clock_ms=self._wall_clock_ms,
-            monotonic_clock_ms=_monotonic_clock_ms,
+            monotonic_clock_ms=boot_clock_ms,
             reader=self._reader,
             crash_point=self._crash_point,
             last_stamp_ms=opened.end.last_stamp_ms,
@@ -215,7 +215,7 @@ class RaftGroup:
             on_failed=self._on_failed,
         )
         if isinstance(node, LeasedNode):
-            node.lease_clock_ms = _monotonic_clock_ms
+            node.lease_clock_ms = boot_clock_ms
         self._on_durable = node.durable
         return node
 
@@ -418,8 +418,3 @@ class RaftGroup:
         if self.wal is not None:
             wal, self.wal = self.wal, None
             await asyncio.to_thread(wal.close, seal=seal)
-
-
-def _monotonic_clock_ms() -> int:
-    """Return the milliseconds since boot, including time suspended. This clock cannot be set."""
-    return clock_gettime_ns(CLOCK_BOOTTIME) // 1_000_000

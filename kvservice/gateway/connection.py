@@ -35,6 +35,7 @@ from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Routing, Session
 from kvservice.security.protected_mode import DENIED, denies
+from persistence.portable import set_keepalive
 
 PENDING_MAX: Final = 64
 BACKLOG_MAX: Final = 16
@@ -553,10 +554,7 @@ class Connection(Session, asyncio.Protocol):
 def keep_alive(sock: socket.socket, seconds: int) -> None:
     """Enable TCP keepalive after ``seconds`` of idleness, as Redis does. 0 leaves it off."""
     if seconds:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+        set_keepalive(sock, seconds, interval_seconds=max(1, seconds // 3), probes=3)
 
 
 def _format_address(address: object) -> str:

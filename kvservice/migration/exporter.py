@@ -33,6 +33,7 @@ from kvservice.migration.shard_targets import Layout, holding, layout_of
 from kvservice.migration.target import Target
 from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
 from kvservice.state_machine.shard_plan import HOME
+from persistence.portable import sync_file
 from persistence.snapshot_copy import SnapshotParser
 from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD
 
@@ -64,7 +65,7 @@ def export(
             file.seek(0, os.SEEK_END)
             commands.seek(0)
             copyfileobj(commands, file)
-        os.fsync(handle)
+        sync_file(handle)
         os.replace(name, path)
     except BackupError as error:
         raise MigrationError(str(error)) from None

@@ -27,6 +27,7 @@ from kvservice.node.info_sample import Parts, Reading, Value, human_size, percen
 from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
 from persistence.compiled import implementation
+from persistence.portable import MULTIPLEXING_API, THREAD_USAGE
 
 
 class Figure(NamedTuple):
@@ -92,7 +93,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("os", lambda _: f"{platform.system()} {platform.release()} {platform.machine()}"),
         Figure("arch_bits", lambda _: 64 if sys.maxsize > 1 << 32 else 32),
         *_always("POSIX clock_gettime", "monotonic_clock"),
-        *_always("epoll", "multiplexing_api"),
+        *_always(MULTIPLEXING_API, "multiplexing_api"),
         Figure("python_version", lambda _: platform.python_version()),
         Figure("redan_hot_path", lambda _: implementation()),
         Figure("redan_grpc_server", lambda r: r.node.grpc_server),
@@ -378,7 +379,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "CPU": [
         *_processor("", resource.RUSAGE_SELF),
         *_processor("_children", resource.RUSAGE_CHILDREN),
-        *_processor("_main_thread", resource.RUSAGE_THREAD),
+        *_processor("_main_thread", THREAD_USAGE),
     ],
     "Modules": [],
     "Commandstats": [LabeledFigure("cmdstat_", "command", Reading.by_command, {

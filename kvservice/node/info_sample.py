@@ -17,12 +17,12 @@ from kvservice.keyspace.lazy_free import waiting_keys
 from kvservice.node.cluster_shape import followers
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
-from kvservice.observability.stats import resident_bytes
 from kvservice.protocol.session import SESSION_BYTES, Session
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.subscriptions import Subscriptions
+from persistence.portable import resident_bytes
 from replication.feature_level import CORRECTED_LEVEL
 
 if TYPE_CHECKING:

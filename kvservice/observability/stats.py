@@ -9,7 +9,6 @@ Reference: Redis INFO (stats, commandstats, errorstats, latencystats), `trackIns
 from __future__ import annotations
 
 from collections.abc import Callable
-from os import sysconf
 from typing import Final, NamedTuple
 
 from kvservice.errors import RedanError
@@ -19,8 +18,8 @@ from kvservice.observability.slowlog import SlowLog
 from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
 from kvservice.settings.printable import printable
+from persistence.portable import resident_bytes
 
-PAGE_BYTES: Final = sysconf("SC_PAGE_SIZE")
 ERRORS_MAX: Final = 128
 """Kinds of errors that are counted one by one; more count in the total only, as in Redis."""
 PREFIX_CHARACTERS_MAX: Final = 32
@@ -43,12 +42,6 @@ class PeerTraffic(NamedTuple):
     received_messages: int = 0
     """Raft messages. CONFIG RESETSTAT resets neither this count nor the next."""
     sent_messages: int = 0
-
-
-def resident_bytes() -> int:
-    """Return the memory of this process that is in RAM."""
-    with open("/proc/self/statm", "rb") as statm:
-        return int(statm.read().split()[1]) * PAGE_BYTES
 
 
 def _nothing() -> tuple[int, int]:

@@ -34,6 +34,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+from persistence.portable import sync_file
 from replication.feature_level import NEWEST_LEVEL
 
 KEPT_NAME: Final = "USERS"
@@ -258,7 +259,7 @@ async def _replace(path: Path, content: bytes) -> None:
     async with aiofiles.open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         await file.write(content)
         await file.flush()
-        await asyncio.to_thread(os.fsync, file.fileno())
+        await asyncio.to_thread(sync_file, file.fileno())
     await aiofiles.os.replace(temporary, path)
 
 

@@ -9,9 +9,9 @@ Reference: getrlimit(2); redis/src/server.c (adjustOpenFilesLimit).
 
 from __future__ import annotations
 
-import resource
-import sys
 from typing import Final
+
+from persistence.portable import raise_open_files_limit
 
 RESERVED_FILES: Final = 512
 """256 connections of other nodes, 64 of HTTP and as many handshakes, some 60 files of an idle node, and the log's."""
@@ -22,17 +22,9 @@ GRPC_SHARE: Final = 4
 
 def clients_within_open_files(clients_max: int) -> int:
     """Return how many Redis clients of ``clients_max`` the limit allows, at least 1."""
-    return max(1, min(clients_max, _files_max() - RESERVED_FILES - grpc_connections_max()))
+    return max(1, min(clients_max, raise_open_files_limit() - RESERVED_FILES - grpc_connections_max()))
 
 
 def grpc_connections_max() -> int:
     """Return how many connections gRPC clients may have, at least 1."""
-    return max(1, min(GRPC_CONNECTIONS_MAX, (_files_max() - RESERVED_FILES) // GRPC_SHARE))
-
-
-def _files_max() -> int:
-    """Raise the soft limit of open files to the hard limit, and return it."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return sys.maxsize if hard == resource.RLIM_INFINITY else hard
+    return max(1, min(GRPC_CONNECTIONS_MAX, (raise_open_files_limit() - RESERVED_FILES) // GRPC_SHARE))

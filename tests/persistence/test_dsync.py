@@ -10,11 +10,13 @@ import pytest
 from persistence import dsync
 from persistence.disk import RealDisk
 from persistence.dsync import HONOURED_BY, honours_dsync
+from persistence.portable import DSYNC_FLAG
 from persistence.wal import Wal
 from tests.persistence.logs import SALT, SMALL, entry
 from tests.persistence.running import Reports
 
 EXT4, OVERLAY, FUSE, V9FS = 0xEF53, 0x794C7630, 0x65735546, 0x01021997
+needs_the_flag = pytest.mark.skipif(not DSYNC_FLAG, reason="this Python was built without os.RWF_DSYNC")
 
 
 @pytest.fixture
@@ -36,6 +38,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return seen
 
 
+@needs_the_flag
 @pytest.mark.parametrize("magic", HONOURED_BY)
 def test_a_file_system_that_honours_the_flag_is_tried(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
@@ -77,6 +80,15 @@ def test_a_system_that_refuses_the_flag_gets_two_calls(
     assert [path.suffix for path in (tmp_path / "wal").iterdir()] == [".wal"]
 
 
+def test_a_python_without_the_flag_gets_two_calls(
+    tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
+    monkeypatch.setattr(dsync, "DSYNC_FLAG", 0)
+    assert RealDisk().choose_sync(tmp_path) == "pwritev and fdatasync"
+    assert calls == []
+
+
 def test_a_directory_that_cannot_be_written_is_left_to_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
     assert not honours_dsync(tmp_path / "none")
@@ -87,7 +99,9 @@ def test_the_kind_of_a_file_system_is_read_and_zero_where_there_is_none(tmp_path
     assert dsync.magic_of(tmp_path / "none") == 0
 
 
-@pytest.mark.parametrize(("has_dsync", "expected"), [(True, ["dsync"]), (False, ["write", "fdatasync"])])
+@pytest.mark.parametrize(
+    ("has_dsync", "expected"), [pytest.param(True, ["dsync"], marks=needs_the_flag), (False, ["write", "fdatasync"])]
+)
 def test_a_durable_write_syncs_by_one_call_or_by_two(
     has_dsync: bool, expected: list[str], tmp_path: Path, calls: list[str]
 ) -> None:
@@ -107,7 +121,7 @@ def test_a_started_log_writes_either_way(
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)
     disk = RealDisk()
     wal, _ = Wal.open(tmp_path / "wal", disk, SMALL, salt=SALT)
-    assert disk.has_dsync == (magic == EXT4)
+    assert disk.has_dsync == (magic == EXT4 and DSYNC_FLAG != 0)
     reports.start(wal)
     reports.append(wal, [entry(1)], 1)
     reports.wait_for_token(1)

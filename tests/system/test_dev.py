@@ -81,12 +81,16 @@ def greeting_of(client: redis.Redis) -> object:
     return None
 
 
-def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: Path) -> None:
-    place = tmp_path / "kept"
-    # Between the two runs, a `redan dev` of another test could take the usual ports.
+def folder_with_free_ports(place: Path) -> Path:
+    """Make a folder for three nodes that avoid the usual ports, which the `redan dev` of another test could take."""
     place.mkdir()
     ports = {name: dict(zip(LISTENERS, free_ports(len(LISTENERS)), strict=True)) for name in ("n1", "n2", "n3")}
     (place / "cluster.json").write_text(json.dumps(ports))
+    return place
+
+
+def test_three_nodes_start_say_how_to_talk_to_them_and_stop_together(tmp_path: Path) -> None:
+    place = folder_with_free_ports(tmp_path / "kept")
     with dev(tmp_path, "--nodes", "3", "--dir", str(place)) as cluster:
         said = cluster.wait_for(TOLD)
         nodes = NODE.findall(said)

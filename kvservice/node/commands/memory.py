@@ -23,9 +23,9 @@ from kvservice.node.info_sample import Reading, human_size, ratio
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.observability import allocator
-from kvservice.observability.stats import resident_bytes
 from kvservice.protocol.reply import OK, Reply, Verbatim
 from kvservice.protocol.table import Args, Plane
+from persistence.portable import resident_bytes
 
 SMALL_BYTES: Final = 5 * 1024 * 1024
 """Below this the interpreter outweighs the data and ratios say nothing; Redis uses the same bound."""

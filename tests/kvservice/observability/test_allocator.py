@@ -9,7 +9,7 @@ import pytest
 
 HELD = """
 from kvservice.observability import allocator
-from kvservice.observability.stats import resident_bytes
+from persistence.portable import resident_bytes
 {thresholds}
 warm = bytes(20_000_000)
 del warm

@@ -1,0 +1,99 @@
+"""The system calls that only Linux has, each with a fallback for other systems, such as macOS.
+
+No other Python module of the server uses these names (tests/test_house_rules.py). The compiled modules do, and are
+built only on Linux. A name can also be missing on Linux, if Python was built with an old C library.
+
+Guarantees: a sync is as durable as the system can make it. The other fallbacks lose only precision or speed.
+Reference: fsync(2) and fcntl(2) of macOS, for F_FULLFSYNC.
+"""
+
+import fcntl
+import os
+import resource
+import select
+import socket
+import sys
+import time
+from contextlib import suppress
+from errno import ENOTSUP
+from typing import Final
+
+DSYNC_FLAG: Final[int] = getattr(os, "RWF_DSYNC", 0)
+"""The flag of ``os.pwritev`` that syncs what is written; 0 if there is none."""
+THREAD_USAGE: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+"""Asks ``getrusage`` for the calling thread, or else for the whole process."""
+MULTIPLEXING_API: Final = "epoll" if hasattr(select, "epoll") else "kqueue"
+"""What the event loop waits with."""
+OPEN_FILES_FALLBACK: Final = 10_240
+"""OPEN_MAX of macOS, where the hard limit of open files is unlimited but the soft limit cannot be."""
+
+# On macOS it is CLOCK_MONOTONIC that keeps running while the machine sleeps.
+_BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_KEEPALIVE_IDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+
+
+def sync_file(handle: int) -> None:
+    """Make a file or a directory durable, with all its metadata."""
+    # On macOS, fsync leaves the data in the drive's cache.
+    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        try:
+            fcntl.fcntl(handle, full_sync)
+        except OSError as error:
+            # Network file systems lack the call. After any other error, a second sync could wrongly report success.
+            if error.errno != ENOTSUP:
+                raise
+        else:
+            return
+    os.fsync(handle)
+
+
+def sync_data(handle: int) -> None:
+    """Make the content and the length of a file durable."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(handle)
+    else:
+        sync_file(handle)
+
+
+def drop_cached_pages(handle: int) -> None:
+    """Advise the kernel to drop a file's clean pages from the page cache. This is only advice, so it never fails."""
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def boot_clock_ms() -> int:
+    """Return the milliseconds since boot, including time suspended. This clock cannot be set."""
+    return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000_000
+
+
+def set_keepalive(sock: socket.socket, idle_seconds: int, interval_seconds: int, probes: int) -> None:
+    """Enable TCP keepalive. The system's defaults apply to the values that cannot be set."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in ((_KEEPALIVE_IDLE, idle_seconds), ("TCP_KEEPINTVL", interval_seconds), ("TCP_KEEPCNT", probes)):
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def raise_open_files_limit() -> int:
+    """Raise the soft limit of open files as far as the system allows, and return it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != hard:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        except (OSError, ValueError):
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, OPEN_FILES_FALLBACK), hard))
+        soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return sys.maxsize if soft == resource.RLIM_INFINITY else soft
+
+
+def resident_bytes() -> int:
+    """Return the memory of this process that is in RAM. Without /proc, return the most that it has been so far."""
+    try:
+        with open("/proc/self/statm", "rb") as statm:
+            return int(statm.read().split()[1]) * _PAGE_BYTES
+    except FileNotFoundError:
+        unit_bytes = 1 if sys.platform == "darwin" else 1024
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes

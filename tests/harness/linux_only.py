@@ -1,0 +1,40 @@
+"""The names that Python has only on Linux, and a way to run a node without them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+LINUX_ONLY: Final = {
+    # First, because importing `socket` chooses the event loop's selector.
+    "select": r"epoll|EPOLL.*",
+    "os": r"eventfd.*|EFD_.*|fdatasync|posix_f.*|POSIX_FADV_.*|RWF_.*|pipe2|sched_[gs]et.*|pidfd_open|memfd_create"
+    r"|timerfd.*|O_DIRECT|O_TMPFILE|O_NOATIME|O_PATH|splice|copy_file_range|[a-z]+xattr",
+    "time": r"CLOCK_BOOTTIME|CLOCK_TAI|pthread_getcpuclockid",
+    "socket": r"TCP_(KEEPIDLE|USER_TIMEOUT|QUICKACK|INFO|CORK)|SO_PEERCRED|MSG_MORE|SOCK_(CLOEXEC|NONBLOCK)",
+    "resource": r"RUSAGE_THREAD|prlimit",
+    "signal": r"sigwaitinfo|sigtimedwait|pidfd_send_signal|SIGRTM..",
+}
+"""A pattern of names for each module of the standard library."""
+
+_SITE_CUSTOMIZE: Final = f"""
+import errno, importlib, os, re, sys
+
+for name, pattern in {LINUX_ONLY!r}.items():
+    module = importlib.import_module(name)
+    for attribute in list(filter(re.compile(pattern).fullmatch, vars(module))):
+        delattr(module, attribute)
+
+def hide_files(event, arguments):
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys")):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
+
+sys.addaudithook(hide_files)
+"""
+
+
+def environment_without_linux(folder: Path) -> dict[str, str]:
+    """Return the variables with which a Python process has neither those names, /proc, /sys nor compiled modules."""
+    folder.mkdir()
+    (folder / "sitecustomize.py").write_text(_SITE_CUSTOMIZE)
+    return {"PYTHONPATH": str(folder), "REDAN_COMPILED": "no"}
