@@ -11,6 +11,7 @@ from libc.string cimport memchr, memcmp
 
 from kvservice.keyspace import database
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
+from kvservice.structures.untracked import untracked
 
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
@@ -143,7 +144,7 @@ cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
         db.values = NO_VALUES.copy()
     cdef list values = db.values
     if values[slot] is EMPTY_SLOT:
-        values[slot] = {}
+        values[slot] = untracked({})
     return list_item(<PyObject*>values, slot)
 
 

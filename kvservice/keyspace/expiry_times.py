@@ -16,6 +16,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from kvservice.structures.untracked import untracked
 from persistence.compiled import load
 
 NEVER_MS: Final = (1 << 63) - 1
@@ -32,6 +33,7 @@ class DictExpiryTimes(dict[bytes, int]):
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, bytes]] = []
+        untracked(self)
 
     def __setitem__(self, key: bytes, time_ms: int) -> None:
         dict.__setitem__(self, key, time_ms)
@@ -92,7 +94,7 @@ class DictExpiryTimes(dict[bytes, int]):
         return bool(self._heap)
 
     def _rebuild(self) -> None:
-        self._heap = [*zip(self.values(), self, strict=True)] if len(self) > SEARCHED_KEYS_MAX else []
+        self._heap = untracked([*zip(self.values(), self, strict=True)]) if len(self) > SEARCHED_KEYS_MAX else []
         heapify(self._heap)
 
 

@@ -19,6 +19,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from kvservice.structures.sorted_keys import BLOCK_KEYS_MAX, BYTES_PER_KEY, SortedKeys
+from kvservice.structures.untracked import untracked
 
 BLOCK_BYTES: Final = BLOCK_KEYS_MAX * BYTES_PER_KEY
 COLLECTION_BLOCKS: Final = 64
@@ -140,7 +141,7 @@ class KeyOrderBuilder:
         return False
 
     def _list_slots(self) -> int:
-        some = [list(keys) for slot in range(self._slot, self._slot + SLOTS_LISTED) if (keys := self._slots[slot])]
+        some = [untracked(list(keys)) for keys in self._slots[self._slot : self._slot + SLOTS_LISTED] if keys]
         self._slot += SLOTS_LISTED
         self._listed += some
         count = 0
@@ -154,13 +155,13 @@ class KeyOrderBuilder:
         """Choose bounds that split the keys into partitions of similar size."""
         self._sample.sort()
         self._bounds = self._sample[SAMPLES_PER_PARTITION::SAMPLES_PER_PARTITION]
-        self._partitions = [[] for _ in range(len(self._bounds) + 1)]
+        self._partitions = [untracked([]) for _ in range(len(self._bounds) + 1)]
         return len(self._sample)
 
     def _distribute(self, bounds: list[bytes], budget_keys: int) -> int:
         keys = self._listed.pop()
         if len(keys) > budget_keys:
-            self._listed.append(keys[budget_keys:])
+            self._listed.append(untracked(keys[budget_keys:]))
             del keys[budget_keys:]
         partitions = self._partitions
         for key in keys:

@@ -15,6 +15,8 @@ from binascii import crc32
 from collections.abc import Iterable
 from typing import Final
 
+from kvservice.structures.untracked import untracked
+
 LARGE_SLOT_KEYS: Final = 4096
 """At this size building the index takes a millisecond, and sorting on each call would take longer."""
 SMALL_SLOT_KEYS: Final = 1024
@@ -31,7 +33,7 @@ class LargeSlot:
     __slots__ = ("lists",)
 
     def __init__(self, keys: Iterable[bytes]) -> None:
-        self.lists: dict[int, list[bytes]] = {}
+        self.lists: dict[int, list[bytes]] = untracked({})
         for key in keys:
             self.add(key)
 
@@ -40,7 +42,7 @@ class LargeSlot:
         number = crc32(key) >> LIST_BITS
         keys = self.lists.get(number)
         if keys is None:
-            self.lists[number] = [key]
+            self.lists[number] = untracked([key])
         else:
             keys.append(key)
 

@@ -21,9 +21,6 @@ from kvservice.keyspace.database import Database
 from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 
-SOLE_REFERENCES: Final = 3
-"""The reference count of an object held only by its list, one local variable and getrefcount's argument."""
-
 BLOCK_BYTES: Final = 512
 """A rough size: the blocks of a list are larger, those of other collections smaller."""
 BLOCKS_PER_KEY: Final = 4
@@ -39,6 +36,17 @@ REGION_BITS: Final = 24
 """Values whose addresses lie within 16 MiB are freed together."""
 SHORT_BYTES_MAX: Final = 512
 """CPython serves objects up to this size from its own arenas, and returns those to the OS itself."""
+
+
+def _references_to_last(items: Sequence[object]) -> int:
+    return getrefcount(items[-1])
+
+
+_UNSHARED: Final = _references_to_last([object()])
+"""The count for an item that only its list refers to. It is measured, because it depends on the version of Python.
+
+The caller must not hold the item in a local variable while it counts: from 3.14 on, not every variable is counted.
+"""
 
 
 class LongValues:
@@ -90,10 +98,11 @@ def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues
 
 
 def _free_dropped(db: Database, budget: int) -> int:
+    # Freeing empties the collection, so it is allowed only if nothing else refers to it.
+    is_unshared = _references_to_last(db.dropped) <= _UNSHARED
     value = db.dropped[-1]
     cost = value.cost
-    # Freeing empties the collection, so it is allowed only if nothing else refers to it.
-    if getrefcount(value) <= SOLE_REFERENCES and value.free(BLOCKS_A_SLICE):
+    if is_unshared and value.free(BLOCKS_A_SLICE):
         return 0
     db.dropped.pop()
     return budget - 1 - (cost - value.cost) // (BLOCKS_PER_KEY * BLOCK_BYTES)
@@ -123,8 +132,9 @@ def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
             del values[-SLOTS_PER_KEY:]
             budget -= 1
             continue
+        is_unshared = _references_to_last(values) <= _UNSHARED
         keys = values[-1]
-        if len(keys) > budget and getrefcount(keys) <= SOLE_REFERENCES:
+        if len(keys) > budget and is_unshared:
             # The slot exceeds the budget and no snapshot holds it, so free only part of it.
             popped = [keys.popitem()[1] for _ in range(budget)]
             _queue_large(db, popped)

@@ -1,6 +1,6 @@
 """Garbage collector settings for a process that holds millions of keys.
 
-Strings, integers and the per-slot dicts of them cannot form reference cycles, and CPython stops tracking such dicts.
+The containers of the keyspace cannot form reference cycles, and are hidden from the collector (structures/untracked).
 The other long-lived objects are frozen, so that a full collection stays below a millisecond.
 
 Each grpc.aio call leaves a cycle behind: a self-referencing closure in its handler lookup. So the young generation is

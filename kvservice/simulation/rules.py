@@ -21,11 +21,9 @@ Leaves to the caller: reporting the events, and checking client histories (simul
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from kvservice.keyspace.database import NO_VALUES, Database
-from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import type_of
 
 if TYPE_CHECKING:
@@ -259,7 +257,7 @@ def digest_of(databases: Sequence[Database], stamp_ms: int) -> int:
     for database in databases:
         if database.values is NO_VALUES:
             continue
-        for slot in compress(range(SLOTS), database.values):
+        for slot in database.filled_slots():
             values, deadlines = database.values[slot], database.expiry_times(slot)
             for key in sorted(values):
                 deadline = deadlines.get(key)

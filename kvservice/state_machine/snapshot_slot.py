@@ -19,6 +19,7 @@ from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
+from kvservice.structures.untracked import untracked
 
 CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
@@ -54,7 +55,7 @@ class SnapshotSlot:
         self.db = db
         self.slot = slot
         self.expiries = expiries.copy() if expiries else None
-        self.values: dict[bytes, Any] = dict(values)
+        self.values: dict[bytes, Any] = untracked(dict(values))
         self._copies: dict[bytes, Value] = {}
         """Copies of the mutable values."""
         self._is_plain = PLAIN.issuperset(map(type, values.values()))
@@ -63,6 +64,7 @@ class SnapshotSlot:
                 if type(value) not in PLAIN:
                     self._copies[key] = type_of(value).copied(value)
                     self.values[key] = None
+            untracked(self._copies)
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
         """The items of ``values`` that ``next_part`` has not returned yet."""
         self._open: tuple[bytes, Collection, int] | None = None

@@ -17,13 +17,12 @@ from typing import Final
 
 from kvservice.structures.runs import ALL
 from kvservice.structures.selected import Hash, SortedSet
+from kvservice.structures.untracked import untracked
 
 DEADLINE_MAX_MS: Final = (1 << 46) - 1
 """The latest deadline that Redis accepts, in the year 4199. A score holds it exactly."""
 EMPTY_BYTES: Final = 128
 """What the object and its two integers cost."""
-SOLE_REFERENCES: Final = 2
-"""The reference count of an attribute that nothing else holds, with getrefcount's argument."""
 
 
 def _weight(field: bytes, deadline_ms: int) -> int:
@@ -42,6 +41,7 @@ class ExpiringHash:
         """Read-only for others. Its positions differ after a snapshot, so only its ranks may be used."""
         self.earliest_ms: int | None = None
         self._weights = 0
+        untracked(self)
 
     def __len__(self) -> int:
         return len(self.fields)
@@ -156,4 +156,12 @@ class ExpiringHash:
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped hash; return whether more is left."""
         # The plain hash was stored on its own before the first deadline, or is so again, and may still be in use.
-        return self.deadlines.free(blocks) or (getrefcount(self.fields) <= SOLE_REFERENCES and self.fields.free(blocks))
+        return self.deadlines.free(blocks) or (_references_to_fields(self) <= _UNSHARED and self.fields.free(blocks))
+
+
+def _references_to_fields(value: ExpiringHash) -> int:
+    return getrefcount(value.fields)
+
+
+_UNSHARED: Final = _references_to_fields(ExpiringHash())
+"""The count for fields that nothing else refers to. It is measured, because it depends on the version of Python."""

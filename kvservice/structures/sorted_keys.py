@@ -13,6 +13,8 @@ from bisect import bisect_left
 from collections.abc import Collection
 from typing import Final
 
+from kvservice.structures.untracked import untracked
+
 BLOCK_KEYS_MAX: Final = 512
 """A larger block is split. Insert time hardly differs between 64 and 2,048 keys."""
 BLOCK_KEYS_MIN: Final = BLOCK_KEYS_MAX // 8
@@ -44,7 +46,7 @@ class SortedKeys:
             block.insert(at, key)
             if len(block) > BLOCK_KEYS_MAX:
                 half = len(block) // 2
-                blocks.insert(number, block[:half])
+                blocks.insert(number, untracked(block[:half]))
                 lasts.insert(number, block[half - 1])
                 del block[:half]
         elif blocks and len(blocks[-1]) < BLOCK_KEYS_MAX:
@@ -52,13 +54,13 @@ class SortedKeys:
             lasts[-1] = key
         else:
             # Start a new block instead of splitting, so that ascending inserts leave full blocks.
-            blocks.append([key])
+            blocks.append(untracked([key]))
             lasts.append(key)
 
     def append(self, keys: list[bytes]) -> None:
         """Append sorted keys that are greater than all others."""
         for start in range(0, len(keys), BLOCK_KEYS_MAX):
-            block = keys[start : start + BLOCK_KEYS_MAX]
+            block = untracked(keys[start : start + BLOCK_KEYS_MAX])
             self.blocks.append(block)
             self._lasts.append(block[-1])
 
@@ -84,7 +86,7 @@ class SortedKeys:
         gone = frozenset(keys)
         first, last = bisect_left(self._lasts, min(gone)), bisect_left(self._lasts, max(gone))
         kept = [[key for key in block if key not in gone] for block in self.blocks[first : last + 1]]
-        self.blocks[first : last + 1] = kept = list(filter(None, kept))
+        self.blocks[first : last + 1] = kept = [untracked(block) for block in kept if block]
         self._lasts[first : last + 1] = [block[-1] for block in kept]
         if first < len(self.blocks):
             self._join(first)

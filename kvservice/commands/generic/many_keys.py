@@ -13,6 +13,7 @@ from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+from kvservice.structures.untracked import untracked
 
 
 class ManyKeys:
@@ -35,9 +36,9 @@ class ManyKeys:
         self._kept.add(slot)
         expiries = self._expires[slot]
         self._expires[slot] = expiries and expiries.copy()
-        self._values[slot] = {
-            key: bytes(value) if type(value) is bytearray else value for key, value in self._values[slot].items()
-        }
+        self._values[slot] = untracked(
+            {key: bytes(value) if type(value) is bytearray else value for key, value in self._values[slot].items()}
+        )
 
     def step(self, budget_keys: int) -> bool:
         """Look up the next keys."""

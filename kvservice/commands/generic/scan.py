@@ -139,8 +139,7 @@ def keys(ctx: Context, args: Args) -> Reply:
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
     ctx.expect(db.key_count)
-    values = db.values
-    live = each_of(key for slot in range(SLOTS) if values[slot] for key in db.live_keys(slot))
+    live = each_of(key for slot in db.filled_slots() for key in db.live_keys(slot))
     matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
     return [*matching]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import weakref
 from itertools import pairwise
 from sys import getrefcount
-from typing import Final
 
 import pytest
 
@@ -19,8 +18,6 @@ from tests.harness.inprocess import InProcess
 from tests.harness.work import steps_of
 
 SLICES_MAX = 100_000
-FREE: Final = 3
-"""References to a value that only a test has: by its list, a name, and an argument."""
 
 
 class Witness(bytearray):
@@ -31,7 +28,9 @@ class Witness(bytearray):
 
 def held_regions(values: list[bytes]) -> set[int]:
     """Return where the values lie that somebody else has."""
-    return {id(value) >> REGION_BITS for value in values if getrefcount(value) > FREE}
+    *counts, unshared = map(getrefcount, [*values, bytearray()])
+    # One more, because ``values`` has them too.
+    return {id(value) >> REGION_BITS for value, count in zip(values, counts, strict=True) if count > unshared + 1}
 
 
 def reap_all(databases: list[Database], budget_keys: int) -> int:
