@@ -21,14 +21,15 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf \
     && grep --extended-regexp '^(cython|setuptools)==' requirements-dev.lock >builder.lock \
     && /opt/build/bin/pip install --no-deps --requirement builder.lock \
     && /opt/build/bin/pip download --no-deps --only-binary :all: --dest /wheels --requirement requirements.lock
-COPY LICENSE MANIFEST.in README.md pyproject.toml setup.py ./
+COPY LICENSE MANIFEST.in README.md compiled_modules.py pyproject.toml setup.py ./
 COPY proto/redan proto/redan
 COPY clients/python clients/python
 COPY persistence persistence
 COPY replication replication
 COPY kvservice kvservice
 # The environment that runs never has pip: that of the build installs into it, offline.
-RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir /wheels . \
+RUN python compiled_modules.py require \
+    && /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir /wheels . \
     && python -m venv --without-pip /opt/redan \
     && /opt/build/bin/pip --python /opt/redan/bin/python install --no-index --no-deps /wheels/*.whl
 

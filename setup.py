@@ -1,78 +1,81 @@
 """Build the compiled modules, and keep the client apart from the distribution `redan-client`.
 
-Without a compiler, Python's headers or Cython the package is complete all the same: Python serves.
+compiled_modules.py says which modules this machine can build. The others are left out, because each has a Python
+fallback. An error in a module that can be built fails the build.
 """
 
 import os
 import re
 import shutil
+import sys
 from pathlib import Path
 
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
+from setuptools.errors import CCompilerError
 
-try:
-    from Cython.Build import cythonize
-except ImportError:
-    cythonize = None
+# A build backend runs this file without its folder in the path.
+sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-# Each has a twin in Python that gives the same answers; persistence/compiled.py chooses.
-MODULES = (
-    "kvservice.grpc.changes_compiled",
-    "kvservice.grpc.front",
-    "kvservice.commands.base.collections_compiled",
-    "kvservice.rdb.lzf_compiled",
-    "kvservice.rdb.compiled",
-    "kvservice.gateway.front",
-    "kvservice.state_machine.digest_compiled",
-    "kvservice.keyspace.database_compiled",
-    "kvservice.keyspace.expiry_times_compiled",
-    "kvservice.state_machine.tables.history_compiled",
-    "kvservice.state_machine.fast_path",
-    "kvservice.state_machine.spec_table",
-    "kvservice.protocol.bulk_strings",
-    "kvservice.structures.entries_compiled",
-    "kvservice.structures.packed",
-    "kvservice.commands.geo.grid_compiled",
-    "kvservice.commands.hyperloglog.registers_compiled",
-    "kvservice.commands.streams.adding_compiled",
-    "kvservice.commands.streams.groups_compiled",
-    "kvservice.commands.strings.bits_compiled",
-    "kvservice.commands.fast_cases_compiled",
-    "kvservice.scripting.host_compiled",
-    "kvservice.dispatch.scripts.commands_compiled",
-    "replication.http2.compiled",
-    "persistence.durable",
-    "persistence.framing_compiled",
-    "replication.wire_compiled",
-)
+from compiled_modules import SWITCH_ADVICE, make_plan
 
-# The libraries of a module. Without its headers (liblua5.1-0-dev, libnghttp2-dev, libssl-dev) the module is left out.
-LIBRARIES = {
-    "kvservice.scripting.host_compiled": ["lua5.1"],
-    "kvservice.grpc.front": ["nghttp2"],
-    "replication.http2.compiled": ["nghttp2", "ssl", "crypto"],
-}
-
-# Memory that is read as numbers and as texts is never taken for two. Fractions are rounded at each step, as in Python.
-FLAGS = ["-O2", "-g0", "-fno-plt", "-fno-strict-aliasing", "-ffp-contract=off"]
+FLAGS = [
+    "-O2",
+    "-g0",
+    "-fno-plt",
+    # The modules read the same memory as numbers and as bytes.
+    "-fno-strict-aliasing",
+    # Floating-point results must be rounded after each operation, as in Python.
+    "-ffp-contract=off",
+    # Otherwise a function that this Python or C library lacks would only be noticed when the module is loaded.
+    "-Werror=implicit-function-declaration",
+]
 
 
 def extensions() -> list[Extension]:
-    """Return what is to be compiled; the C files go to build/."""
-    if cythonize is None:
+    """Translate the modules that can be built to C files in build/, and return them."""
+    plan = make_plan()
+    if plan.obstacle:
+        print(f"redan: {plan.notice()}", file=sys.stderr)
+    if not plan.flags:
         return []
+    from Cython.Build import cythonize
+    from Cython.Compiler.Errors import CompileError
+
     sources = [
         Extension(
-            name, [name.replace(".", os.sep) + ".pyx"], libraries=LIBRARIES.get(name, []), extra_compile_args=FLAGS
+            name,
+            [name.replace(".", os.sep) + ".pyx"],
+            extra_compile_args=FLAGS + [flag for flag in flags if not flag.startswith(("-l", "-L", "-Wl,"))],
+            extra_link_args=flags,
         )
-        for name in MODULES
+        for name, flags in plan.flags.items()
     ]
-    compiled = cythonize(sources, build_dir=os.path.join("build", "cython"), language_level=3)
-    for extension in compiled:
-        # Only now, for cythonize drops it. What cannot be compiled is left out.
-        extension.optional = True
-    return compiled
+    try:
+        translated = cythonize(
+            sources, build_dir=os.path.join("build", "cython"), language_level=3, nthreads=os.cpu_count() or 1
+        )
+    except CompileError as error:
+        sys.exit(f"redan: Cython cannot translate {error}. {SWITCH_ADVICE}")
+    # The largest come first, so that no core is idle at the end.
+    return sorted(translated, key=lambda extension: os.path.getsize(extension.sources[0]), reverse=True)
+
+
+class StopAtFirstError(build_ext):
+    """Compiles the modules in parallel. After an error it starts no more, so that the error stays in view."""
+
+    has_failed = False
+
+    def build_extension(self, extension: Extension) -> None:
+        """Compile and link one module."""
+        if self.has_failed:
+            return
+        try:
+            super().build_extension(extension)
+        except CCompilerError as error:
+            self.has_failed = True
+            raise CCompilerError(f"{extension.name} does not compile. {SWITCH_ADVICE}") from error
 
 
 def description() -> str:
@@ -99,10 +102,13 @@ class KeepClientApart(build_py):
         shutil.copy("clients/python/beside_server.py", built / "redan_client.py")
 
 
-setup(
-    ext_modules=extensions(),
-    cmdclass={"build_py": KeepClientApart},
-    options={"build_ext": {"parallel": os.cpu_count()}},
-    long_description=description(),
-    long_description_content_type="text/markdown",
-)
+# The processes that Cython starts may import this file.
+if __name__ == "__main__":
+    setup(
+        ext_modules=extensions(),
+        cmdclass={"build_ext": StopAtFirstError, "build_py": KeepClientApart},
+        # Timestamps do not show a change of a C header or of a flag, so every build compiles everything.
+        options={"build_ext": {"parallel": os.cpu_count(), "force": True}},
+        long_description=description(),
+        long_description_content_type="text/markdown",
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import runpy
+import sys
 import tomllib
 from pathlib import Path
 from typing import Final
@@ -37,8 +38,10 @@ def test_the_page_of_the_server_has_the_text_of_the_readme_without_links_to_file
 ) -> None:
     monkeypatch.chdir(ROOT)
     # Cython would translate every module first.
-    with mock.patch("setuptools.setup") as setup, mock.patch("Cython.Build.cythonize", return_value=[]):
-        runpy.run_path("setup.py")
+    monkeypatch.setenv("REDAN_COMPILED", "no")
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    with mock.patch("setuptools.setup") as setup:
+        runpy.run_path("setup.py", run_name="__main__")
     text = setup.call_args.kwargs["long_description"]
     assert text.startswith("# Redan\n")
     assert relative_links((ROOT / "README.md").read_text()) != []
@@ -52,6 +55,6 @@ def test_the_package_brings_what_the_program_reads_beside_its_code() -> None:
     assert {f"*{suffix}" for suffix in read} == set(settings["package-data"]["*"])
 
 
-def test_the_server_is_not_installed_where_garbage_collection_walks_all_keys() -> None:
+def test_the_server_can_be_installed_on_python_3_11_and_later() -> None:
     served = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
-    assert list(served.filter(["3.11", "3.13.5", "3.14"])) == ["3.11", "3.13.5"]
+    assert list(served.filter(["3.10", "3.11", "3.13.5", "3.14"])) == ["3.11", "3.13.5", "3.14"]

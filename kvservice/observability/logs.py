@@ -45,6 +45,11 @@ class Event(StrEnum):
         return event
 
     NODE_STARTING = "node_starting", "The process has read its settings and is starting."
+    COMPILED_MODULES_MISSING = (
+        "compiled_modules_missing",
+        "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
+        "[run.md](run.md#compiled-modules) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
+    )
     NODE_READY = "node_ready", "The node is ready to serve clients."
     NODE_STOPPED = "node_stopped", "The process is exiting with this exit code."
     LISTENING = "listening", "A port is open."

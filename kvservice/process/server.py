@@ -58,7 +58,7 @@ from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
 from kvservice.state_machine.machine import Machine
-from persistence.compiled import implementation
+from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, Disk, RealDisk
 from persistence.errors import StorageError
@@ -277,6 +277,10 @@ class Server:
         self.housekeeping.start()
         self.shards.start()
         self.is_started = True
+        # Some modules are loaded only when the ports and the log are opened.
+        if missing := missing_modules():
+            advice = "slower Python code is used; install a C compiler and the headers of docs/run.md, then reinstall"
+            log.warning(Event.COMPILED_MODULES_MISSING, modules=missing, advice=advice)
         # Do not wait for a leader: `systemctl start` would hang until a majority runs.
         systemd.notify("READY=1")
         gc_policy.settle()

@@ -527,7 +527,9 @@ static int host_close(Host *host, PyObject *pause) {
     lua_close(L);
 #ifdef __GLIBC__
     /* Keys are not stored in these blocks, so they would stay resident without being used again. */
+#ifdef __GLIBC__
     if (is_large) malloc_trim(0);
+#endif
 #endif
     return reraise(host);
 }

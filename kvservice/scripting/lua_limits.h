@@ -12,9 +12,9 @@
    Python reference. */
 
 #include <Python.h>
-#include <lua5.1/lauxlib.h>
-#include <lua5.1/lua.h>
-#include <lua5.1/lualib.h>
+#include <lauxlib.h>
+#include <lua.h>
+#include <lualib.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>

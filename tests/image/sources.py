@@ -15,13 +15,13 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 SOURCES: Final = (
     *("Dockerfile", ".dockerignore", ".ci/release/build_image", "LICENSE", "MANIFEST.in", "README.md"),
     *("pyproject.toml", "setup.py", "requirements.lock", "requirements-dev.lock", "clients/python/beside_server.py"),
-    *("clients/python/redan_client", "proto/redan", "persistence", "replication", "kvservice"),
+    *("compiled_modules.py", "clients/python/redan_client", "proto/redan", "persistence", "replication", "kvservice"),
 )
 GIT_SECONDS_MAX: Final = 60
 
 
-def digest() -> str:
-    """Return the digest of the sources as they are in the working tree."""
+def source_files() -> list[str]:
+    """Return the files of the working tree that the program is built from, relative to its top."""
     listed = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *SOURCES],
         cwd=ROOT,
@@ -30,11 +30,14 @@ def digest() -> str:
         timeout=GIT_SECONDS_MAX,
         check=True,
     )
+    return sorted(name for name in listed.stdout.split("\0") if (ROOT / name).is_file())
+
+
+def digest() -> str:
+    """Return the digest of the sources as they are in the working tree."""
     summed = hashlib.sha256()
-    for name in sorted(filter(None, listed.stdout.split("\0"))):
-        path = ROOT / name
-        if path.is_file():
-            summed.update(f"{name} {hashlib.sha256(path.read_bytes()).hexdigest()}\n".encode())
+    for name in source_files():
+        summed.update(f"{name} {hashlib.sha256((ROOT / name).read_bytes()).hexdigest()}\n".encode())
     return summed.hexdigest()
 
 

@@ -1,36 +1,35 @@
-"""Compiled modules are there where they can be, so that the suite does not test their twins in Python twice."""
+"""A compiled module that is missing or switched off leaves the work to its Python fallback."""
 
 from __future__ import annotations
-
-import shutil
-import sysconfig
-from importlib import import_module
-from pathlib import Path
 
 import pytest
 
 from persistence import compiled
 
-ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("kvservice", "replication", "persistence")
-SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.pyx"))
-NAMES = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in SOURCES]
-CAN_COMPILE = shutil.which("cc") and (Path(sysconfig.get_path("include")) / "Python.h").exists()
+
+@pytest.fixture(autouse=True)
+def _nothing_loaded(monkeypatch):
+    monkeypatch.setattr(compiled, "IS_WANTED", True)
+    monkeypatch.setattr(compiled, "_loaded", set())
+    monkeypatch.setattr(compiled, "_missing", {})
 
 
-@pytest.mark.skipif(not CAN_COMPILE, reason="there is no C compiler here, or no headers of Python")
-@pytest.mark.parametrize("name", NAMES)
-def test_each_compiled_module_has_been_built(name: str) -> None:
-    try:
-        import_module(name)
-    except ImportError as error:
-        pytest.fail(f"{error}: `pip install --no-deps --no-build-isolation -e .` builds it")
+def test_modules_that_were_not_built_are_reported_in_a_few_words():
+    assert [compiled.load("persistence.first"), compiled.load("persistence.second")] == [None, None]
+    assert (compiled.implementation(), compiled.missing_modules()) == ("python", "all: not built")
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_python_serves_where_a_compiled_module_is_not_wanted_or_not_there(
-    name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert compiled.load(f"{name}_that_nobody_built") is None
+def test_a_module_that_cannot_be_loaded_is_reported_with_the_cause(tmp_path, monkeypatch):
+    (tmp_path / "needs_a_library.py").write_text("raise ImportError('liblua5.1.so.0: cannot open')")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert compiled.load("persistence.compiled") is compiled
+    assert (compiled.implementation(), compiled.missing_modules()) == ("compiled", "")
+    assert compiled.load("needs_a_library") is None
+    assert compiled.implementation() == "partly compiled"
+    assert compiled.missing_modules() == "needs_a_library: liblua5.1.so.0: cannot open"
+
+
+def test_nothing_is_loaded_or_reported_if_compiled_modules_are_switched_off(monkeypatch):
     monkeypatch.setattr(compiled, "IS_WANTED", False)
-    assert compiled.load(name) is None
+    assert compiled.load("persistence.compiled") is None
+    assert (compiled.implementation(), compiled.missing_modules()) == ("python", "")

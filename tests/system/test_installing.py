@@ -162,7 +162,9 @@ def path_without_compilers(folder: Path) -> str:
 def test_make_run_serves_without_a_compiler_and_faster_once_there_is_one(newcomer: Newcomer) -> None:
     python = newcomer.clone / ".venv" / "bin" / "python"
     with newcomer.serving("make", "run", until="Ready", path=path_without_compilers(newcomer.home / "bin")) as lines:
-        assert [line for line in lines if "missing: gcc" in line and "apt-get update && apt-get install gcc" in line]
+        [notice] = [line for line in lines if line.startswith("install:") and "slower Python code" in line]
+        assert "apt-get update && apt-get install gcc" in notice
+        assert len([line for line in lines if "compiled_modules_missing" in line]) == 1
         assert redis.Redis(newcomer.address).set("greeting", "hello")
         assert re.search(r"redis-cli -h 127\S+ SET greeting hello|redan ctl put greeting hello", lines[-1])
     assert not newcomer.has_compiled_modules(python)
@@ -176,7 +178,32 @@ def test_make_run_serves_without_a_compiler_and_faster_once_there_is_one(newcome
         assert redis.Redis(newcomer.address).get("greeting") == b"hello"
     assert newcomer.has_compiled_modules(python)
     with newcomer.serving("make", "run", until="Ready") as lines:
-        assert [line for line in lines if line.startswith("install:")] == []
+        assert [line for line in lines if line.startswith("install:") or "compiled_modules_missing" in line] == []
+    check_that_a_changed_header_is_compiled(newcomer)
+    check_that_a_compile_error_fails_and_names_the_switch(newcomer)
+
+
+def check_that_a_changed_header_is_compiled(newcomer: Newcomer) -> None:
+    modules = {"kvservice/scripting/lua_limits.h": "host_compiled", "replication/http2/tls.h": "compiled"}
+    for header in modules:
+        with (newcomer.clone / header).open("a") as file:
+            file.write(f'__attribute__((used)) static const char changed[] = "changed {header}";\n')
+    newcomer.run("make", "program", folder=newcomer.clone)
+    for header, module in modules.items():
+        [binary] = (newcomer.clone / header).parent.glob(f"{module}.*.so")
+        assert f"changed {header}".encode() in binary.read_bytes()
+
+
+def check_that_a_compile_error_fails_and_names_the_switch(newcomer: Newcomer) -> None:
+    with (newcomer.clone / "kvservice/scripting/lua_limits.h").open("a") as file:
+        file.write("static int broken(void) { return function_that_does_not_exist(); }\n")
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        newcomer.read("sh", "-c", "make -C redan program 2>&1")
+    assert "function_that_does_not_exist" in failure.value.output
+    assert re.search("host_compiled does not compile.*REDAN_COMPILED=no", failure.value.output)
+    with newcomer.serving("make", "run", "REDAN_COMPILED=no", until="Ready"):
+        assert redis.Redis(newcomer.address).get("greeting") == b"hello"
+    assert list((newcomer.clone / "kvservice").rglob("*.so")) == []
 
 
 @pytest.mark.nightly
@@ -213,12 +240,20 @@ def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_p
         return set(subprocess.check_output(["git", "ls-files", pattern], cwd=ROOT, text=True).split())
 
     code = "import sys; from setuptools.build_meta import build_sdist; build_sdist(sys.argv[1])"
-    subprocess.run([sys.executable, "-c", code, str(tmp_path)], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
+    # Cython would translate every module first.
+    command = ["env", "REDAN_COMPILED=no", sys.executable, "-c", code, str(tmp_path)]
+    subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     (archive,) = tmp_path.iterdir()
     with tarfile.open(archive) as packed:
         names = {name.partition("/")[2] for name in packed.getnames()}
     sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("*.h")
-    assert names >= sources | {"setup.py", "README.md", "LICENSE", "clients/python/beside_server.py"}
+    assert names >= sources | {
+        "setup.py",
+        "compiled_modules.py",
+        "README.md",
+        "LICENSE",
+        "clients/python/beside_server.py",
+    }
     assert {name for name in names if name.endswith((".c", ".so"))} == set()
     # These are the only C files that Cython does not generate.
     assert tracked("*.c") == {"bench/apps/jobs.c", "tests/harness/frozen_clock.c"}

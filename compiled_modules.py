@@ -1,0 +1,193 @@
+"""The compiled modules, and which of them this machine can build. Used by setup.py and by the install scripts.
+
+    python compiled_modules.py packages   print the Debian packages that would let this machine build more modules
+    python compiled_modules.py notice     print one line if any module cannot be built here, and otherwise nothing
+    python compiled_modules.py require    fail unless every module can be built here
+    python compiled_modules.py load       fail unless every module that can be built here can also be imported
+
+Guarantees: imports only the standard library. A module is left out only for a reason that is found before the build:
+the platform, or a test program of a few lines that does not compile. Any later error is an error of the build.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from typing import Final, NamedTuple
+
+
+class Library(NamedTuple):
+    """A C library that some modules need."""
+
+    debian_package: str
+    pkg_config_names: tuple[str, ...]
+    usual_flags: str
+    """Tried if pkg-config is missing or does not know the library."""
+    program: str
+    """Compiles and links only with a suitable version of the library."""
+
+
+LUA: Final = Library(
+    "liblua5.1-0-dev",
+    ("lua5.1", "lua-5.1", "lua51", "lua"),
+    "-I/usr/include/lua5.1 -llua5.1",
+    "#include <lua.h>\n#include <lauxlib.h>\n#if LUA_VERSION_NUM != 501\n#error\n#endif\n"
+    "void *probe(void) { return luaL_newstate(); }",
+)
+NGHTTP2: Final = Library(
+    "libnghttp2-dev",
+    ("libnghttp2",),
+    "-lnghttp2",
+    "#include <nghttp2/nghttp2.h>\nconst void *probe(void) { return nghttp2_version(0); }",
+)
+OPENSSL: Final = Library(
+    "libssl-dev",
+    ("openssl",),
+    "-lssl -lcrypto",
+    "#include <openssl/ssl.h>\nconst void *probe(void) { return TLS_method(); }",
+)
+
+MODULES: Final[dict[str, tuple[Library, ...]]] = {
+    "kvservice.commands.base.collections_compiled": (),
+    "kvservice.commands.fast_cases_compiled": (),
+    "kvservice.commands.geo.grid_compiled": (),
+    "kvservice.commands.hyperloglog.registers_compiled": (),
+    "kvservice.commands.streams.adding_compiled": (),
+    "kvservice.commands.streams.groups_compiled": (),
+    "kvservice.commands.strings.bits_compiled": (),
+    "kvservice.dispatch.scripts.commands_compiled": (),
+    "kvservice.gateway.front": (),
+    "kvservice.grpc.changes_compiled": (),
+    "kvservice.grpc.front": (NGHTTP2,),
+    "kvservice.keyspace.database_compiled": (),
+    "kvservice.keyspace.expiry_times_compiled": (),
+    "kvservice.protocol.bulk_strings": (),
+    "kvservice.rdb.compiled": (),
+    "kvservice.rdb.lzf_compiled": (),
+    "kvservice.scripting.host_compiled": (LUA,),
+    "kvservice.state_machine.digest_compiled": (),
+    "kvservice.state_machine.fast_path": (),
+    "kvservice.state_machine.spec_table": (),
+    "kvservice.state_machine.tables.history_compiled": (),
+    "kvservice.structures.entries_compiled": (),
+    "kvservice.structures.packed": (),
+    "persistence.durable": (),
+    "persistence.framing_compiled": (),
+    "replication.http2.compiled": (NGHTTP2, OPENSSL),
+    "replication.wire_compiled": (),
+}
+"""Each module with its libraries. Each has a Python fallback with the same results; persistence/compiled.py chooses."""
+
+SWITCH_ADVICE: Final = "To install without compiled modules, set REDAN_COMPILED=no. Redan is slower then."
+
+
+class Plan(NamedTuple):
+    """What this machine can build."""
+
+    flags: dict[str, list[str]]
+    """The modules that can be built, each with the flags for compiling and linking with its libraries."""
+    packages: tuple[str, ...] = ()
+    """The Debian packages that the other modules need."""
+    obstacle: str = ""
+    """Why the other modules are left out."""
+
+    def notice(self) -> str:
+        """Return one line that says what is left out, why, and what helps. It is empty if nothing is left out."""
+        if not self.obstacle:
+            return ""
+        left_out = ", ".join(name for name in MODULES if name not in self.flags) if self.flags else "compiled modules"
+        line = f"{self.obstacle}, so slower Python code is used instead of {left_out}"
+        if self.packages:
+            line += f"; on Debian, as root: apt-get update && apt-get install {' '.join(self.packages)}"
+        return line
+
+
+def make_plan() -> Plan:
+    """Find out which modules can be built for the running Python."""
+    if os.environ.get("REDAN_COMPILED", "yes").strip().lower() in ("no", "0", "false", "off"):
+        return Plan({}, obstacle="REDAN_COMPILED=no is set")
+    # The modules use epoll and eventfd, store pointers in 8 bytes, and copy numbers from bytes without swapping them.
+    if sys.platform != "linux" or sys.maxsize < 1 << 32 or sys.byteorder != "little":
+        return Plan({}, obstacle="this is not a 64-bit little-endian Linux")
+    libraries = (LUA, NGHTTP2, OPENSSL)
+    # A Python that is not the system's brings its own headers.
+    python_headers = ("python{}.{}-dev".format(*sys.version_info),) if sys.base_prefix == "/usr" else ()
+    packages = (*python_headers, *(library.debian_package for library in libraries))
+    if not _builds("#include <stdio.h>", []):
+        return Plan({}, ("gcc", "libc6-dev", *packages), "there is no working C compiler")
+    if not _builds("#include <Python.h>", []):
+        return Plan({}, packages, "the headers of Python are missing")
+    found = {
+        library: next((flags for flags in _candidates(library) if _builds(library.program, flags)), None)
+        for library in libraries
+    }
+    flags = {
+        name: [flag for library in needed for flag in found[library] or ()]
+        for name, needed in MODULES.items()
+        if all(found[library] is not None for library in needed)
+    }
+    missing = tuple(library.debian_package for library in libraries if found[library] is None)
+    return Plan(flags, missing, f"the files of {' and '.join(missing)} are missing" if missing else "")
+
+
+def _candidates(library: Library) -> Iterator[list[str]]:
+    """Yield the flags with which a library may be found."""
+    for name in library.pkg_config_names:
+        flags = _output_of([os.environ.get("PKG_CONFIG", "pkg-config"), "--cflags", "--libs", name])
+        if flags is not None:
+            yield shlex.split(flags)
+    yield library.usual_flags.split()
+
+
+def _builds(program: str, flags: list[str]) -> bool:
+    """Return whether a C program can be compiled and linked, with the compiler and flags that setuptools uses."""
+    configured = sysconfig.get_config_vars()
+    own_compiler = configured.get("CC") or "cc"
+    linker_flags = (configured.get("LDSHARED") or "").removeprefix(own_compiler)
+    words = [os.environ.get("CC", own_compiler), linker_flags, configured.get("CFLAGS"), configured.get("CCSHARED")]
+    words += map(os.environ.get, ("CPPFLAGS", "CFLAGS", "LDFLAGS"))
+    command = shlex.split(" ".join(filter(None, words)))
+    with tempfile.TemporaryDirectory() as folder:
+        source = Path(folder, "probe.c")
+        source.write_text(program + "\n")
+        command += ["-I", sysconfig.get_path("include"), str(source), "-o", str(source.with_suffix(".so")), *flags]
+        return _output_of(command) is not None
+
+
+def _output_of(command: list[str]) -> str | None:
+    """Return what a command prints, or None if it is missing or fails."""
+    try:
+        return subprocess.run(command, capture_output=True, text=True, errors="replace", check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        return None
+
+
+def main(action: str) -> str | None:
+    """Carry out an action of the command line; return the error, if there is one."""
+    plan = make_plan()
+    if action == "packages":
+        print(*plan.packages)
+    elif action == "notice":
+        print(plan.notice())
+    elif action == "require":
+        return f"This build must have all compiled modules, but {plan.notice()}" if plan.obstacle else None
+    elif action == "load":
+        for name in plan.flags:
+            try:
+                import_module(name)
+            except ImportError as error:
+                return f"{name} cannot be loaded: {error}. {SWITCH_ADVICE}"
+    else:
+        return __doc__
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(main(" ".join(sys.argv[1:])))
