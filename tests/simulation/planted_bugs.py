@@ -127,113 +127,150 @@ STALLED: Final = Conditions(3, ("pause at a write",), 3_000_000, 100_000)
 ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
-WHERE: Final[dict[str, Conditions]] = {
-    "keeps the deadline of an overwritten field": FIELDS,
-    "loads fields without their deadlines": FIELDS._replace(faults=("snapshot", "snapshot", "kill")),
-    "leader counts what its disk has not": FORGETFUL,
-    "commits older terms by counting": CROWD,
-    "counts learners": COMING_AND_GOING,
-    "counts a removed leader": COMING_AND_GOING,
-    "half commits": RESTLESS._replace(nodes=4),
-    "half elects": RESTLESS._replace(nodes=4),
-    "joint counts as one set": COMING_AND_GOING,
-    "votes twice": CROWD,
-    "votes before durable": FORGETFUL,
-    "asks before own vote is durable": FORGETFUL,
-    "votes for shorter logs": RESTLESS,
-    "pre votes count as votes": CROWD,
-    "ignores quarantine": WORN,
-    "does not match logs": LONG_TAILS,
-    "truncates on any append": RESTLESS,
-    "keeps a stale tail": RESTLESS,
-    "commits what the leader did not send": RESTLESS,
-    "heartbeats commit what is not matched": RESTLESS,
-    "remembers the match of another term": LONG_TAILS._replace(faults=("partition",)),
-    "reads without a round": CUT_OFF._replace(check_quorum=False),
-    "reads by answers to an earlier round": DELAYED,
-    "reads before the no op is committed": HANDED_OVER,
-    "lease longer than an election": LEASED,
-    "lease that no clock ends": LEASED._replace(faults=("pause", "slow link", "partition")),
-    "forgets a leader that has a lease": LEASED._replace(faults=("reset",)),
-    "lease that others do not honour": LEASED._replace(faults=("partition", "slow link", "transfer"), patient=("n2",)),
-    "lease outlives a hand over": LEASED._replace(faults=("transfer", "slow link")),
-    "begins without a no op": HANDED_OVER,
-    "skips fsync": FORGETFUL,
-    "does not persist the vote": FORGETFUL,
-    "does not persist the term": FORGETFUL,
-    "drops the kind of entries": FORGETFUL,
-    "cuts damage like a tear": WORN,
-    "does not make the found tail durable": Conditions(3, ("disk error", "power cut", "kill"), 400_000, 200_000),
-    "snapshots have no members": COMING_AND_GOING._replace(faults=("members", "snapshot", "kill")),
-    "renames snapshots before they are durable": FORGETFUL._replace(faults=("snapshot", "power cut")),
-    "expires by the local clock": Conditions(3, ("clock step", "kill"), 700_000, 200_000),
-    "time stands still while the clock is behind": Conditions(3, ("clock step", "transfer"), 700_000, 200_000),
-    "forgets entries while it loads a snapshot": BEHIND._replace(nodes=5, pause_us=30_000),
-    "replays an entry twice": FORGETFUL,
-    "applied index apart from the state": BEHIND,
-    "snapshots are not of one moment": BEHIND,
-    "snapshots leave out deadlines": BEHIND,
-    "followers read their own state": CUT_OFF,
+
+class Expected(NamedTuple):
+    """How the simulator finds a bug."""
+
+    violation: str
+    """The start of the reason for which the run fails."""
+    conditions: Conditions = ANY
+    """Conditions under which the bug shows soon. Any run may show it, but not within the time that a test has."""
+    seed: int = 0
+    """The seed that is known to find it. If a change of the code makes this one miss, the search goes on from here."""
+
+
+EXPECTED: Final = {
+    "acknowledges before durable": Expected("durable acknowledgment"),
+    "leader counts what its disk has not": Expected("quorum", FORGETFUL),
+    "acknowledges alone": Expected("quorum"),
+    "commits older terms by counting": Expected("own term", CROWD),
+    "counts learners": Expected("quorum", COMING_AND_GOING),
+    "counts a removed leader": Expected("quorum", COMING_AND_GOING, seed=3),
+    "half commits": Expected("quorum", RESTLESS._replace(nodes=4)),
+    "half elects": Expected("elected", RESTLESS._replace(nodes=4)),
+    "joint counts as one set": Expected("quorum", COMING_AND_GOING, seed=4),
+    "votes twice": Expected("durable vote", CROWD, seed=3),
+    "votes before durable": Expected("durable vote", FORGETFUL),
+    "asks before own vote is durable": Expected("durable vote", FORGETFUL),
+    "votes for shorter logs": Expected("match", RESTLESS, seed=1),
+    "pre votes count as votes": Expected("elected", CROWD),
+    "ignores quarantine": Expected("match", WORN),
+    "does not match logs": Expected("state machine safety", LONG_TAILS),
+    "truncates on any append": Expected("durable acknowledgment", RESTLESS),
+    "keeps a stale tail": Expected("match", RESTLESS, seed=2),
+    "commits what the leader did not send": Expected("state machine safety", RESTLESS, seed=7),
+    "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS),
+    "remembers the match of another term": Expected(
+        "durable acknowledgment", LONG_TAILS._replace(faults=("partition",)), seed=3
+    ),
+    "reads without a round": Expected("linearizability", CUT_OFF._replace(check_quorum=False), seed=1),
+    "reads by answers to an earlier round": Expected("linearizability", DELAYED),
+    "reads before the no op is committed": Expected("linearizability", HANDED_OVER),
+    "begins without a no op": Expected("linearizability", HANDED_OVER),
+    "lease longer than an election": Expected("linearizability", LEASED),
+    "lease that no clock ends": Expected(
+        "linearizability", LEASED._replace(faults=("pause", "slow link", "partition")), seed=1
+    ),
+    "forgets a leader that has a lease": Expected("linearizability", LEASED._replace(faults=("reset",)), seed=6),
+    "lease that others do not honour": Expected(
+        "linearizability", LEASED._replace(faults=("partition", "slow link", "transfer"), patient=("n2",)), seed=4
+    ),
+    "lease outlives a hand over": Expected(
+        "linearizability", LEASED._replace(faults=("transfer", "slow link")), seed=9
+    ),
+    "skips fsync": Expected("durability", FORGETFUL),
+    "does not persist the vote": Expected("durable vote", FORGETFUL),
+    "does not persist the term": Expected("durable vote", FORGETFUL),
+    "drops the kind of entries": Expected("state machine safety", FORGETFUL),
+    "cuts damage like a tear": Expected("no loss in silence", WORN),
+    "does not make the found tail durable": Expected(
+        "durable vote", Conditions(3, ("disk error", "power cut", "kill"), 400_000, 200_000)
+    ),
+    "applied index apart from the state": Expected("no damage by itself", BEHIND),
+    "snapshots have no members": Expected(
+        "liveness", COMING_AND_GOING._replace(faults=("members", "snapshot", "kill"))
+    ),
+    "snapshots are not of one moment": Expected("equal states", BEHIND),
+    "snapshots leave out deadlines": Expected("equal states", BEHIND),
+    "renames snapshots before they are durable": Expected(
+        "no damage by itself", FORGETFUL._replace(faults=("snapshot", "power cut"))
+    ),
+    "expires by the local clock": Expected("equal states", Conditions(3, ("clock step", "kill"), 700_000, 200_000)),
+    "time stands still while the clock is behind": Expected(
+        "lifetimes", Conditions(3, ("clock step", "transfer"), 700_000, 200_000)
+    ),
+    "forgets entries while it loads a snapshot": Expected(
+        "order of applying", BEHIND._replace(nodes=5, pause_us=30_000)
+    ),
+    "replays an entry twice": Expected("equal states", FORGETFUL, seed=2),
+    "followers read their own state": Expected("linearizability", CUT_OFF),
     # At later levels the log tells what became of a call whose stream broke.
-    "forwards twice": Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1),
-    "answers callers out of order": FALLING,
-    "concludes too early that nothing was applied": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
-    "lets later calls overtake": RESTLESS,
-    "says ok to writes it lost": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
-    "repeats writes of unknown outcome": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
-    "applies a transaction in part": TRANSACTIONS,
-    "forgets watches at a failover": TRANSACTIONS,
-    "gives scripts a clock of their own": SCRIPTS,
-    "runs transactions whose keys changed": TRANSACTIONS,
-    "shows the writes of a paused script": SCRIPTS._replace(readers=4, pause_us=20_000),
-    "answers scripts before their commit": CUT_OFF._replace(fault_mean_us=400_000, scripters=6),
-    "runs scripts before the log is applied": SCRIPTS,
-    "keeps the writes of a killed script": SCRIPTS,
-    "lets scripts change committed values": MIXED,
-    "journals no expiry times": SCRIPTS,
-    "redoes scripts without their listeners": MIXED,
-    "wakes no client after a script": MIXED._replace(mixers=5),
-    "keeps what came too late for a client": QUEUES,
-    "lets clients wait twice after a failover": QUEUES,
-    "loses messages while it follows": MESSAGES,
-    "tells messages as they are sent": MESSAGES,
-    "begins its history before its snapshot": EVENTS,
-    "counts places of changes by itself": EVENTS,
-    "counts tokens anew after a snapshot": LOCKS._replace(faults=("snapshot", "kill")),
-    "lets old tokens write": LOCKS,
-    "gives a lock that is held": LOCKS,
-    "ends no lease after a failover": LOCKS,
-    "removes ranges by what a node still stores": RANGES,
-    "applies a pop twice": LISTS,
-    "keeps what it moves": LISTS,
-    "increments a field from a stale value": HASHES,
-    "forgets a pop at a failover": SORTED_SETS,
-    "confirms what came too late for a consumer": GROUPS,
-    "starts without what derives from its tables": MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000),
-    "logs one effect for a whole transaction": MIXED,
-    "reads behind an entry that was proposed before": STALLED,
-    "revives a forgotten watch": ABSENT,
-    "evicts without looking again": EVICTING,
-    "pops again after a snapshot": JOBS,
-    "takes replies for commands when it comes to lead": EVICTING,
-    "drops a waiting call when it comes to lead": LISTS,
-    "reads join a request that is sent": DELAYED,
-    "reads before the read index is applied": DELAYED,
-    "confirms reads with two of five": LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4),
-    "resends batches when the link ends": RESET,
-    "resends batches of unknown outcome": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
+    "forwards twice": Expected(
+        "linearizability", Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
+    ),
+    "answers callers out of order": Expected("linearizability", FALLING),
+    "concludes too early that nothing was applied": Expected(
+        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=6
+    ),
+    "lets later calls overtake": Expected("linearizability", RESTLESS),
+    "says ok to writes it lost": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
+    "repeats writes of unknown outcome": Expected(
+        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=25
+    ),
+    "applies a transaction in part": Expected("equal states", TRANSACTIONS),
+    "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
+    "gives scripts a clock of their own": Expected("time of scripts", SCRIPTS),
+    "runs transactions whose keys changed": Expected("linearizability", TRANSACTIONS),
+    "shows the writes of a paused script": Expected("linearizability", SCRIPTS._replace(readers=4, pause_us=20_000)),
+    "answers scripts before their commit": Expected(
+        "linearizability", CUT_OFF._replace(fault_mean_us=400_000, scripters=6)
+    ),
+    "runs scripts before the log is applied": Expected("linearizability", SCRIPTS),
+    "keeps the writes of a killed script": Expected("linearizability", SCRIPTS),
+    "lets scripts change committed values": Expected("equal states", MIXED),
+    "journals no expiry times": Expected("equal states", SCRIPTS),
+    "redoes scripts without their listeners": Expected("equal states", MIXED),
+    "wakes no client after a script": Expected("equal states", MIXED._replace(mixers=5)),
+    "keeps what came too late for a client": Expected("queue: lost", QUEUES),
+    "lets clients wait twice after a failover": Expected("queue: lost", QUEUES),
+    "confirms what came too late for a consumer": Expected("stream: lost", GROUPS),
+    "applies a pop twice": Expected("linearizability", LISTS),
+    "keeps what it moves": Expected("linearizability", LISTS),
+    "increments a field from a stale value": Expected("linearizability", HASHES),
+    "forgets a pop at a failover": Expected("linearizability", SORTED_SETS),
+    "loses messages while it follows": Expected("one order of messages", MESSAGES),
+    "tells messages as they are sent": Expected("writes come first", MESSAGES),
+    "begins its history before its snapshot": Expected("one history of changes", EVENTS),
+    "counts places of changes by itself": Expected("one history of changes", EVENTS),
+    "counts tokens anew after a snapshot": Expected("equal states", LOCKS._replace(faults=("snapshot", "kill"))),
+    "lets old tokens write": Expected("old holders write nothing", LOCKS),
+    "gives a lock that is held": Expected("one holder a token", LOCKS),
+    "ends no lease after a failover": Expected("leases end", LOCKS),
+    "removes ranges by what a node still stores": Expected("equal states", RANGES),
+    "keeps the deadline of an overwritten field": Expected("expiring fields", FIELDS),
+    "loads fields without their deadlines": Expected(
+        "equal states", FIELDS._replace(faults=("snapshot", "snapshot", "kill"))
+    ),
+    "starts without what derives from its tables": Expected(
+        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000)
+    ),
+    "logs one effect for a whole transaction": Expected("linearizability", MIXED),
+    "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=2),
+    "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=8),
+    "evicts without looking again": Expected("only keys with a deadline are evicted", EVICTING),
+    "pops again after a snapshot": Expected("jobs: lost", JOBS),
+    "takes replies for commands when it comes to lead": Expected("TypeError: object of type", EVICTING),
+    "drops a waiting call when it comes to lead": Expected("every call is answered", LISTS),
+    "reads join a request that is sent": Expected("linearizability", DELAYED, seed=2),
+    "reads before the read index is applied": Expected("linearizability", DELAYED),
+    "confirms reads with two of five": Expected(
+        "linearizability", LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4), seed=2
+    ),
+    "resends batches when the link ends": Expected("linearizability", RESET),
+    "resends batches of unknown outcome": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
 }
-"""Where a bug shows soon. Any run may show it, but not within the time that a test has."""
 
-
-FIRST_SEED: Final = {
-    "revives a forgotten watch": 8,
-    "forgets a leader that has a lease": 5,
-    "lease outlives a hand over": 5,
-    "lease that others do not honour": 2,
-}
-"""Where the search for a rare one begins: time saved as long as what the seed means stays the same, and no more."""
-ONLY_WHERE: Final = frozenset(name for name, conditions in WHERE.items() if conditions.lease) | {
+ONLY_WHERE: Final = frozenset(name for name, expected in EXPECTED.items() if expected.conditions.lease) | {
     "reads by answers to an earlier round",
 }
 """Bugs in what one run in ten or twelve has, leases or leaders without check-quorum: they are looked for under their
@@ -244,7 +281,7 @@ WIDE_SECONDS: Final = 120.0
 
 
 class Catch(NamedTuple):
-    """How a planted bug was found; or not: failure is None."""
+    """The result of a search for a planted bug. ``failure`` is None if it was not found."""
 
     name: str
     runs: int
@@ -252,32 +289,42 @@ class Catch(NamedTuple):
     virtual_seconds: float
     processor_seconds: float
     failure: Failure | None
+    other_failure: Failure | None
+    """The last failure that did not count, such as an exception in a planted bug that no longer fits the code."""
 
 
 def catch(name: str, seeds: Iterable[int], virtual_seconds: float, *, anywhere: bool = False) -> Catch:
-    """Run seeds with a bug until one fails; ``anywhere``: under any conditions."""
-    conditions = ANY if anywhere else WHERE.get(name, ANY)
+    """Run seeds with a bug until one fails with the expected violation.
+
+    With ``anywhere``, the conditions are not the bug's own, and another invariant may be the first to break.
+    """
+    expected = EXPECTED[name]
     runs = seed = 0
     virtual = 0.0
     started = process_time()
-    failure: Failure | None = None
+    found = other = None
     with PLANTED_BUGS[name]():
         for seed in seeds:
-            report = simulate(seed, virtual_seconds, conditions)
+            report = simulate(seed, virtual_seconds, ANY if anywhere else expected.conditions)
             runs += 1
             virtual += report.virtual_seconds
-            failure = report.failure
-            if failure is not None:
+            if (failure := report.failure) is None:
+                continue
+            is_exception = bool(failure.detail) or failure.reason.startswith("no internal error")
+            if failure.reason.startswith(expected.violation) or (anywhere and not is_exception):
+                found = failure
                 break
-    return Catch(name, runs, seed, virtual, process_time() - started, failure)
+            other = failure
+    return Catch(name, runs, seed, virtual, process_time() - started, found, other)
 
 
 def line_of(caught: Catch) -> str:
-    """Return what became of a bug as one line."""
+    """Return the result of a search as one line."""
     if caught.failure is None:
-        return f"{caught.name:<48} NOT FOUND in {caught.runs} runs"
+        instead = f"; instead {caught.other_failure.reason.splitlines()[0][:200]}" if caught.other_failure else ""
+        return f"{caught.name:<48} NOT FOUND in {caught.runs} runs{instead}"
     return (
-        f"{caught.name:<48} run {caught.runs:>3}, {caught.virtual_seconds:>6.0f} virtual s,"
+        f"{caught.name:<48} seed {caught.seed:>3}, {caught.virtual_seconds:>6.0f} virtual s,"
         f" {caught.processor_seconds:>6.2f} s: {caught.failure.reason.splitlines()[0][:90]}"
     )
 

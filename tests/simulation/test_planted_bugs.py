@@ -2,60 +2,54 @@
 
 from __future__ import annotations
 
-from functools import cache
+from unittest.mock import patch
 
 import pytest
 
-from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
+from replication.core import follower
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import FIRST_SEED, PLANTED_BUGS, WHERE, catch, line_of
+from tests.simulation.planted_bugs import EXPECTED, PLANTED_BUGS, catch, line_of
 
 SEEDS_MAX = 60
 SECONDS = 30.0
+RUNS = {(expected.seed, expected.conditions): name for name, expected in EXPECTED.items()}
+"""The distinct runs that find the bugs, each with one of its bugs as a name."""
 
 
-def seeds_for(name: str) -> range:
-    first = FIRST_SEED.get(name, 0)
-    return range(first, first + SEEDS_MAX)
-
-
-@cache
-def failure_without_a_bug(seed: int, conditions: Conditions) -> str | None:
-    """Run a seed on the code as it is; many bugs are found by the same one."""
+def check_run_without_a_bug(seed: int, conditions: Conditions) -> None:
     failure = simulate(seed, SECONDS, conditions).failure
-    return failure and failure.reason
+    assert failure is None, f"{failure.reason}\n{failure.detail}"
 
 
-RULES_BROKEN = {
-    "keeps the deadline of an overwritten field": "expiring fields",
-    "loads fields without their deadlines": "equal states",
-    "starts without what derives from its tables": "equal states",
-    "logs one effect for a whole transaction": "linearizability",
-    "reads behind an entry that was proposed before": "linearizability",
-    "revives a forgotten watch": "watched keys are unchanged",
-    "evicts without looking again": "only keys with a deadline are evicted",
-    "shows the writes of a paused script": "linearizability",
-    "answers scripts before their commit": "linearizability",
-    "lets scripts change committed values": "equal states",
-    "wakes no client after a script": "equal states",
-    "pops again after a snapshot": "jobs: lost",
-    "takes replies for commands when it comes to lead": "TypeError",
-    "drops a waiting call when it comes to lead": "every call is answered",
-}
+def check_that_it_is_found(name: str) -> None:
+    expected = EXPECTED[name]
+    caught = catch(name, range(expected.seed, expected.seed + SEEDS_MAX), SECONDS)
+    print(line_of(caught))
+    assert caught.failure is not None, line_of(caught)
+    if caught.seed != expected.seed:
+        check_run_without_a_bug(caught.seed, expected.conditions)
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", PLANTED_BUGS)
 def test_the_simulator_finds_a_planted_bug(name: str) -> None:
-    caught = catch(name, seeds_for(name), SECONDS)
-    print(line_of(caught))
-    assert caught.failure is not None
-    # A planted bug that no longer fits the code ends a run too, by such an error, and shows nothing about the judges.
-    assert "AttributeError" not in caught.failure.reason
-    assert caught.failure.reason.startswith(RULES_BROKEN.get(name, ""))
-    assert failure_without_a_bug(caught.seed, WHERE.get(name, ANY)) is None
+    check_that_it_is_found(name)
+
+
+@pytest.mark.parametrize(("seed", "conditions"), RUNS, ids=RUNS.values())
+def test_the_same_run_passes_without_the_bug(seed: int, conditions: Conditions) -> None:
+    check_run_without_a_bug(seed, conditions)
+
+
+def test_a_planted_bug_with_a_wrong_signature_does_not_count_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    name = "acknowledges before durable"
+    monkeypatch.setitem(PLANTED_BUGS, name, lambda: patch.object(follower, "send_acknowledgement", lambda: None))
+    with pytest.raises(AssertionError, match=r"NOT FOUND in 60 runs; instead TypeError: .* takes 0 positional"):
+        check_that_it_is_found(name)
+    assert catch(name, range(3), SECONDS, anywhere=True).failure is None
 
 
 def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
@@ -66,6 +60,6 @@ def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
         edited(World, "run", "no such text", "")
 
 
-def test_conditions_are_of_bugs_that_there_are() -> None:
+def test_every_planted_bug_declares_the_violation_that_it_causes() -> None:
     assert len(PLANTED_BUGS) >= 25
-    assert set(WHERE) | set(FIRST_SEED) | set(RULES_BROKEN) <= set(PLANTED_BUGS)
+    assert {name for name, expected in EXPECTED.items() if expected.violation} == set(PLANTED_BUGS)
