@@ -22,12 +22,16 @@ from kvservice.keyspace.slots import slot_of
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
+from tests.released.programs import TODAY, Program
 
 
 class ShardProcesses:
     """Shards 0, 1, … of ``nodes`` members each. One shard starts unprepared; several start with equally many slots."""
 
-    def __init__(self, folder: Path, shards: int = 1, nodes: int = 1, options: Sequence[str] = ()) -> None:
+    def __init__(
+        self, folder: Path, shards: int = 1, nodes: int = 1, options: Sequence[str] = (), *, program: Program = TODAY
+    ) -> None:
+        self._program = program
         self.folder = folder
         self.shards: dict[int, ClusterProcesses] = {}
         self._first_count = shards
@@ -66,6 +70,7 @@ class ShardProcesses:
             shard = self.shards[number] = ClusterProcesses(self.folder_of(number), self._node_count, *options)
             self._stack.callback(shard.kill_all)
             for node in shard.nodes.values():
+                self._program.is_run_by(node)
                 node.launch()
         for number in numbers:
             self[number].wait_until_ready()

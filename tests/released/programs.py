@@ -43,6 +43,8 @@ TODAY: Final = Program(ROOT, {name: os.environ.get(name) for name in ("PYTHONPAT
 
 def released_program(commit: str) -> Program:
     """Return the program of a released commit, such as "b11048f"."""
+    if not hasattr(os, "RWF_DSYNC"):
+        pytest.skip("this Python was built without os.RWF_DSYNC, which the releases need")
     code = CHECKOUTS / commit
     CHECKOUTS.mkdir(parents=True, exist_ok=True)
     with (CHECKOUTS / f"{commit}.lock").open("w") as lock:
@@ -66,6 +68,8 @@ def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:
 
 def check_out(commit: str, folder: Path) -> None:
     """Put the sources of a commit into a folder, with the packages that it needed and today's program does without."""
+    if not shutil.which("git"):
+        pytest.skip("git is not installed")
     packed = subprocess.run(["git", "archive", commit, *SOURCES], cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
         pytest.skip(f"git has no {commit} here: {packed.stderr.decode().strip()}")

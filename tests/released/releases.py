@@ -7,11 +7,15 @@ Leaves to the caller: to change nothing in those folders. README.md here says wh
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
+import os
 import subprocess
+import tempfile
 import time
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,7 +25,7 @@ from tests.harness.process import NodeProcess
 
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
-LEVELS: Final = {"7aa5e95": 1, "b11048f": 2}
+LEVELS: Final = {"7aa5e95": 1, "b11048f": 2, "1d930c6": 3}
 """The feature level of each release."""
 NO_DEADLINE: Final = -1
 DATABASES: Final = 16
@@ -69,6 +73,14 @@ def level_of(node: NodeProcess) -> int:
     """Return the feature level that a node has reached."""
     with node.client() as client:
         return int(client.info("raft")["redan_feature_level"])
+
+
+@contextmanager
+def own_ports() -> Iterator[None]:
+    """Wait until no other test, of this run or of another by this user, has the peer ports of the stored members."""
+    with (Path(tempfile.gettempdir()) / f"redan-released-ports-{os.getuid()}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def unpack(archive: Path, folder: Path) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
 import shutil
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -28,6 +26,7 @@ from tests.released.releases import (
     having,
     label,
     level_of,
+    own_ports,
     unpack,
 )
 
@@ -43,9 +42,7 @@ with_and_without_compiled_modules = pytest.mark.parametrize(
 
 @pytest.fixture
 def _own_ports() -> Iterator[None]:
-    """Wait until no other test, of this run or of another on this machine, has the ports of the members."""
-    with (Path(tempfile.gettempdir()) / "redan-released-ports.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with own_ports():
         yield
 
 

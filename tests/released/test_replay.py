@@ -22,11 +22,14 @@ START_MS = 1_700_000_000_000
 ENTRIES = 3_000
 CALLS = 300
 """Of each command with new options."""
-# These run in the released program, so they have the module names of that release.
+IMPORTS = {
+    "b11048f": "from kvservice.keyspace.machine import Machine; from kvservice.node_commands.registry import TABLE",
+    "1d930c6": "from kvservice.state_machine.machine import Machine\n"
+    "from kvservice.node.commands.registry import TABLE",
+}
+"""The programs below run in a release, and need its module names."""
 REPLAY = """
 import pickle, random, sys
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
 machine = Machine(TABLE, 16, random.Random)
 for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.begin_entry(index, 1, stamp_ms, payload)
@@ -36,8 +39,6 @@ for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
 """
 CALL = """
 import pickle, random, sys
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 machine = Machine(TABLE, 16, random.Random)
 start_ms, log = pickle.load(sys.stdin.buffer)
@@ -49,7 +50,7 @@ for index, call in enumerate(log, 1):
 """
 
 
-@pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
+@pytest.mark.parametrize(("commit", "level"), [("b11048f", 2), ("1d930c6", 3)])
 def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit, level):
     machine = Machine(TABLE, 16, Random)
     entries, log, digests = Entries(machine, level), [], []
@@ -102,7 +103,7 @@ def printed_by(commit, source, given):
     program = released_program(commit)
     environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}
     ended = subprocess.run(
-        [sys.executable, "-c", source],
+        [sys.executable, "-c", IMPORTS[commit] + source],
         input=pickle.dumps(given),
         cwd=program.code,
         env=environment,

@@ -51,7 +51,8 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release:
         acknowledged = writer.stop()
         cluster.until_all_applied()
         assert {node.name: missing(node, acknowledged) for node in cluster.running()} == {"n1": [], "n2": [], "n3": []}
-        check_old_program_is_refused(cluster, old, LEVELS[release.name])
+        if LEVELS[release.name] < NEWEST_LEVEL:
+            check_old_program_is_refused(cluster, old, LEVELS[release.name])
 
 
 def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level: int) -> None:

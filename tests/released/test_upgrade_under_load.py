@@ -1,6 +1,6 @@
-"""A cluster of b11048f is upgraded node by node under a job queue and transactions, and its replicas stay equal.
+"""A cluster of a release is upgraded node by node under a job queue and transactions, and its replicas stay equal.
 
-No node goes back to b11048f here: that release diverges when it starts from a snapshot in which clients wait or watch.
+No node goes back to the release here: b11048f diverges when it starts from a snapshot in which clients wait or watch.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.harness.oracle import Connection
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
 from tests.released.programs import TODAY, released_program
-from tests.released.releases import level_of
+from tests.released.releases import LEVELS, level_of
 
 # So many more jobs are taken, and transactions committed, between two steps of the upgrade.
 PROGRESS = 30
@@ -146,10 +146,13 @@ def check_log(node: ClusterNode) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", ["followers", pytest.param("leader", marks=pytest.mark.slow)])
-def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(first: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", [pytest.param("b11048f", marks=pytest.mark.slow), "1d930c6"])
+def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(
+    commit: str, first: str, tmp_path: Path
+) -> None:
     cluster = ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes")
     for node in cluster.nodes.values():
-        released_program("b11048f").is_run_by(node)
+        released_program(commit).is_run_by(node)
     with cluster:
         with Load(cluster) as load:
             order = [*cluster.followers(), cluster.leader()]
@@ -157,7 +160,7 @@ def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(first:
                 order.reverse()
             for node, other in zip(order, order[1:] + order[:1], strict=True):
                 load.wait_for_progress()
-                assert {level_of(member) for member in order} == {2}
+                assert {level_of(member) for member in order} == {LEVELS[commit]}
                 with clients_that_wait_and_watch(cluster, other):
                     assert node.stop() == 0
                     check_log(node)
