@@ -1,6 +1,6 @@
 # `make run` serves. `make test`, `make test-all` and `make nightly` test, each more than the one before; tests/README.md
 # says what. `make help` lists the rest.
-# `make run` and `make test` need python3 from 3.11 to 3.13, make and git, and tests compare against redis-server.
+# `make run` and `make test` need Python 3.11 or later, and make.
 # Everything else goes into .venv and build, at the versions of the lock files.
 
 PYTHON ?= python3
@@ -9,15 +9,16 @@ BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
 DRILL_ARGS ?=
+PLATFORMS ?=
 # The number of cores to use.
 JOBS ?= 2
 # Each pytest worker begins with a run of neighbouring tests, and takes over those of others later. There are more workers
 # than cores, because tests with real processes wait for elections and timeouts much of the time.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
-REST_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
+JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
-# The tests of the consensus core run in core-coverage, and in neither part of the suite.
+# The tests of the consensus core run in core-coverage, and in no other part of the suite.
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
 	raft.py raft_random.py thesis.py)
@@ -38,6 +39,9 @@ RUNS ?= 1000
 HOURS ?= 0.1
 # Runs with three shards, each of which takes many times as long.
 SHARD_RUNS ?= 40
+# What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
+NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations nightly-shard-simulations \
+	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations
 
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
@@ -56,7 +60,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: program
 program: ## Make .venv with what running takes, at pinned versions; as root also a compiler, for speed
@@ -71,7 +75,7 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: check-and-core pytest-basic ## Lint, types and the tests that need only Python and redis-server; 10 minutes
+test: check-and-core pytest-basic ## Lint, types and the main tests, which need no root and no other toolchain; 10 minutes
 
 .PHONY: check-and-core
 check-and-core: install
@@ -85,23 +89,29 @@ pytest-basic: install
 test-all: ## The same and all other tests, as CI runs them; needs root and every tool, and skips nothing
 	.ci/run
 
-.PHONY: test-rest
-test-rest: tools client-unit-tests fallback-sample pytest-rest ## What test-all adds to test
-
-.PHONY: pytest-rest
-pytest-rest: tools
-	TEST_NO_SKIPS=1 $(PYTEST) -n $(REST_WORKERS) --dist worksteal --part=rest $(WITHOUT_CORE) $(PYTEST_ARGS)
+# The tests of one job of CI, apart from those of `make test`.
+.PHONY: pytest-server pytest-deployment pytest-clients
+pytest-server: server-tools
+pytest-deployment: deployment-tools
+pytest-clients: client-tools
+pytest-server pytest-deployment pytest-clients:
+	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) --dist worksteal --part=$(@:pytest-%=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: fallback-sample
 fallback-sample: install
 	REDAN_COMPILED=no TEST_NO_SKIPS= $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(FALLBACK_SAMPLE)
 
 .PHONY: client-unit-tests
-client-unit-tests: clients
+client-unit-tests: client-tools
 	.ci/clients/test_all
 
 .PHONY: tools
-tools: debian-tools servers user-tools clients image chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
+tools: server-tools deployment-tools client-tools ## Install and build all that test-all needs
+
+.PHONY: server-tools deployment-tools client-tools
+server-tools: debian-server servers console-tools checker-tools http2-tools s3-tools
+deployment-tools: debian-deployment image chart-tools s3-tools
+client-tools: debian-clients clients
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
@@ -157,9 +167,10 @@ helm-docs: install ## Generate the table of helm/redan/README.md and the schema 
 helm-check: install ## Are that table and that schema what the generator makes?
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
-.PHONY: debian-tools
-debian-tools: install ## As root, install the programs from Debian that test-all and the benchmarks need
-	@.ci/install/debian_tools
+# As root, these install the programs from Debian that a job of CI or the benchmarks need.
+.PHONY: debian-server debian-deployment debian-clients debian-bench
+debian-server debian-deployment debian-clients debian-bench: install
+	@.ci/install/debian_tools $(@:debian-%=%)
 
 # After user-tools, because two runs of Maven must not download into its cache at once.
 .PHONY: clients
@@ -167,7 +178,7 @@ clients: user-tools ## Build the clients in all languages, into build/clients
 	@.ci/clients/build_all
 
 .PHONY: servers
-servers: ## Put Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
+servers: install ## Put Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
 	@.ci/install/servers
 
 .PHONY: checker-tools
@@ -183,7 +194,7 @@ chart-tools: ## Put helm 3 and 4, checkov and the schemas of Kubernetes into bui
 	@.ci/install/chart_tools
 
 .PHONY: kubernetes-tools
-kubernetes-tools: ## Put Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
+kubernetes-tools: install ## Put Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
 	@.ci/install/kubernetes_tools
 
 .PHONY: user-tools
@@ -211,11 +222,11 @@ test-console: console-tools ## The HTTP API, and the console in headless Chromiu
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: debian-tools user-tools ## Packages that users' programs are made of, through the death of a leader
+test-ecosystem: debian-clients user-tools ## Packages that users' programs are made of, through the death of a leader
 	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
-test-helm: debian-tools chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
+test-helm: debian-deployment chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
@@ -223,16 +234,20 @@ test-manifest: install chart-tools s3-tools ## The chart's pods and jobs as proc
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
 
 .PHONY: test-kubernetes
-test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-tools kubernetes-tools) ## Chart and image on a real Kubernetes, under writes; needs root; DRILL_ARGS="grow evict"
+test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## Chart and image on a real Kubernetes, under writes; needs root; DRILL_ARGS="grow evict"
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
 .PHONY: image
-image: debian-tools ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
+image: debian-deployment ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
 	@.ci/release/build_image
 
 .PHONY: test-image
 test-image: install chart-tools image ## Run the image with runc as Docker, the chart and compose.yaml start it; needs root
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
+
+.PHONY: test-platforms
+test-platforms: debian-deployment ## `make run` and `make test` in a bare Debian 13 and 12, and on Python 3.14; needs root
+	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
 pytest: install ## Tests of your choice: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
@@ -247,16 +262,25 @@ test-clients: client-unit-tests ## The clients in all languages, through the dea
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: test-all bench-tools ## Also all tests without compiled modules, long simulations, checkers and Kubernetes; hours; RUNS=1000 MINUTES=60
+nightly: ## Also other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
+	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
+
+.PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
+nightly-tests: tools debian-bench bench-tools
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
-	$(MAKE) pytest-python
+nightly-simulations: install
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
+nightly-shard-simulations: install
 	$(BIN)/redan simulate --seed $(SEED) --runs $(SHARD_RUNS) --hours $(HOURS) --shards 3
+nightly-planted-bugs: install
 	$(BIN)/python -m tests.simulation.planted_bugs
+nightly-checkers: checker-tools
 	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
-	$(MAKE) test-kubernetes
+nightly-failovers: checker-tools
 	TEST_FAILOVERS=$(FAILOVERS) $(BIN)/python -m pytest -s tests/system/test_failovers.py
+nightly-kills: install
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
+nightly-conversations: servers
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(PYTEST) $(SIDE_BY_SIDE) --hypothesis-profile=new-examples --timeout=1800 \
 		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py \
 		tests/kvservice/commands/newer
@@ -270,15 +294,15 @@ core-coverage: install ## Do the tests of the consensus core alone take every br
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-tools bench-tools ## Side by side with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-bench bench-tools ## Side by side with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: debian-tools ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
+bench-cluster: debian-bench ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
 .PHONY: bench-decisions
-bench-decisions: debian-tools ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-bench ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs

@@ -5,8 +5,10 @@ A test run tries the same examples each time, so that it fails by what was chang
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
+from pathlib import Path
 
 from hypothesis import settings
 
@@ -14,6 +16,15 @@ from hypothesis import settings
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Tests run the redis-server and redis-cli that `make install` has pinned, whichever others are installed.
+os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/bin'}{os.pathsep}{os.environ['PATH']}"
+
 settings.register_profile("new-examples", deadline=None)
 settings.register_profile("same-examples", deadline=None, derandomize=True)
 settings.load_profile("same-examples")
+
+
+def pytest_collection_finish() -> None:
+    """Keep the many thousand collected tests out of every later garbage collection."""
+    gc.collect()
+    gc.freeze()

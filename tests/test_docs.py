@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
-import subprocess
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -98,12 +99,19 @@ def test_a_broken_link_is_found(tmp_path: Path) -> None:
     assert list(broken_links(document)) == ["#three", "b.md"]
 
 
+@cache
+def python_files() -> list[str]:
+    """Return the project's Python files. Git is not asked, because a source archive has no repository."""
+    found = []
+    for folder, folders, names in os.walk(ROOT):
+        folders[:] = set(folders) - {".git", ".venv", "__pycache__", "build", "node_modules", "target"}
+        found += [f"{folder.removeprefix(str(ROOT))}/{name}" for name in names if name.endswith(".py")]
+    return found
+
+
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_python_files_that_are_named_exist(path: Path) -> None:
-    listed = subprocess.run(
-        ["git", "ls-files", "*.py"], cwd=ROOT, capture_output=True, text=True, timeout=30, check=True
-    )
-    files = ["/" + name for name in listed.stdout.split()]
+    files = python_files()
     named = {span for span in SPAN.findall(prose_of(path)) if PYTHON_FILE.fullmatch(span)}
     assert {span for span in named if not any(file.endswith("/" + span) for file in files)} == set()
 

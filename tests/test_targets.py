@@ -1,4 +1,4 @@
-"""Each test is in exactly one part of the suite, and `make test-all` fails where `make test` skips."""
+"""Each test is in exactly one part of the suite, and CI fails where `make test` skips."""
 
 from __future__ import annotations
 
@@ -27,6 +27,8 @@ def test_kernel(): pytest.skip("no IPv6 here")
     "tests/helm/test_chart.py": "def test_in_folder(): pass",
     "clients/tests/test_installing.py": "def test_at_night(): pass",
     "tests/system/test_cluster.py": "def test_main(): pass",
+    "tests/system/test_packages.py": "def test_framework(): pass",
+    "tests/kubernetes/test_drill.py": "def test_quick(): pass",
     "tests/system/test_other.py": "def test_other(): pass",
 }
 
@@ -51,14 +53,26 @@ def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: st
     assert outcomes(tmp_path, "basic", no_skips) == {
         "plain": "PASSED",
         "main": "PASSED",
+        "quick": "PASSED",
         "skipped_by_marker": by_marker,
         "skipped_inside": inside,
         "kernel": "SKIPPED",
     }
 
 
-def test_the_rest_has_all_others(tmp_path: Path) -> None:
-    assert outcomes(tmp_path, "rest", "1") == dict.fromkeys(("marked", "in_folder", "other"), "PASSED")
+@pytest.mark.parametrize(
+    ("job", "names"), [("server", ["marked", "other"]), ("deployment", ["in_folder"]), ("clients", ["framework"])]
+)
+def test_each_other_test_is_in_one_job(job: str, names: list[str], tmp_path: Path) -> None:
+    assert outcomes(tmp_path, job, "1") == dict.fromkeys(names, "PASSED")
+
+
+def test_ci_runs_every_job_and_refuses_an_unknown_one() -> None:
+    ended = subprocess.run([ROOT / ".ci/run", "sever"], capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (ended.returncode, "there is no job 'sever'" in ended.stderr) == (2, True)
+    script, jobs = (ROOT / ".ci/run").read_text(), ["server", *targets.JOB_PATHS]
+    assert f"set -- {' '.join(jobs)}\n" in script
+    assert re.findall(r" pytest-(\w+)", script) == jobs
 
 
 def test_a_nightly_test_is_in_no_other_part_whatever_it_needs(tmp_path: Path) -> None:
@@ -66,5 +80,5 @@ def test_a_nightly_test_is_in_no_other_part_whatever_it_needs(tmp_path: Path) ->
 
 
 def test_the_paths_that_the_plugin_names_exist() -> None:
-    named = [*targets.MAIN_SYSTEM_TESTS, *sum(targets.MARKED_PATHS.values(), ())]
+    named = [*targets.MAIN_SYSTEM_TESTS, *sum((targets.MARKED_PATHS | targets.JOB_PATHS).values(), ())]
     assert [path for path in named if not (ROOT / path).exists()] == []

@@ -158,7 +158,7 @@ def main(arguments: list[str]) -> int:
     """Measure, print, write bench/results/cluster.json."""
     options = parse(arguments)
     if missing := [name for name in PROGRAMS if shutil.which(name) is None]:
-        print(f"{' and '.join(missing)} needed: make debian-tools, or your system's packages", file=sys.stderr)
+        print(f"{' and '.join(missing)} needed: make debian-bench, or your system's packages", file=sys.stderr)
         return 1
     allow_many_connections()
     started = monotonic()

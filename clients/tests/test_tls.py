@@ -16,7 +16,6 @@ import pytest
 from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks
 from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
-from tests.harness.certificates import OPENSSL
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.harness.tls_nodes import (
@@ -30,7 +29,7 @@ from tests.harness.tls_nodes import (
     tls_options,
 )
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.skipif(OPENSSL is None, reason="openssl makes the certificates")]
+pytestmark = pytest.mark.timeout(600)
 STOCK: Final = ROOT / "clients" / "tests" / "stock"
 NODE_MODULES: Final = ROOT / "build" / "user-tools" / "node_modules"
 PROGRAMS: Final = {

@@ -1,7 +1,7 @@
 """The oracle: a real server to compare with.
 
-``Oracle()`` is the installed redis-server, the only one that `make test` may need. ``Oracle(server=REDIS_8_8)`` is one
-that `make servers` installs; a test that uses it has the marker ``tools``.
+``Oracle()`` is the Redis 7.0 of `make install`, the only one that `make test` may need. ``Oracle(server=REDIS_8_8)``
+is one that `make servers` installs; a test that uses it has the marker ``tools``.
 
 Guarantees: ``send`` writes all commands at once and returns one raw RESP2 reply for each, or raises within the timeout.
 Leaves to the caller: FLUSHALL between conversations.
@@ -9,7 +9,6 @@ Leaves to the caller: FLUSHALL between conversations.
 
 from __future__ import annotations
 
-import shutil
 import socket
 import subprocess
 import tempfile
@@ -20,9 +19,8 @@ from typing import NamedTuple, Protocol
 
 import pytest
 
-from tests.harness.resp2 import IncompleteError, bulk_of, encode_command, end_of_reply
+from tests.harness.resp2 import IncompleteError, bulk_of, encode_command, end_of_element
 
-REDIS_SERVER = shutil.which("redis-server")
 VERSION_FIELDS = ("redis_version:", "valkey_version:")
 TIMEOUT_S = 20.0
 READ_BYTES = 1 << 18
@@ -39,11 +37,12 @@ class Server(NamedTuple):
     path: Path
 
 
-REDIS_7_0 = Server("redis-7.0", (7, 0), Path(REDIS_SERVER or "/usr/bin/redis-server"))
+REDIS_7_0 = Server("redis-7.0", (7, 0), BUILD / "test-tools/redis/bin/redis-server")
 REDIS_7_2 = Server("redis-7.2", (7, 2), BUILD / "checker-tools/redis/bin/redis-server")
 REDIS_8_8 = Server("redis-8.8", (8, 8), BUILD / "bench-tools/redis/bin/redis-server")
 VALKEY_9_1 = Server("valkey-9.1", (9, 1), BUILD / "bench-tools/valkey/bin/valkey-server")
 NEWER_SERVERS = (REDIS_7_2, REDIS_8_8, VALKEY_9_1)
+REDIS_SERVER = str(REDIS_7_0.path) if REDIS_7_0.path.exists() else None
 
 
 class Conversation(Protocol):
@@ -68,18 +67,21 @@ class Connection:
 
     def receive(self) -> bytes:
         """Return the next raw RESP2 reply."""
-        while True:
+        # Counting elements keeps a long reply from being parsed again each time that more of it arrives.
+        end, elements_left = 0, 1
+        while elements_left:
             try:
-                end = end_of_reply(self._received, 0)
+                end, count = end_of_element(self._received, end)
             except IncompleteError:
                 chunk = self.socket.recv(READ_BYTES)
                 if not chunk:
                     raise ConnectionResetError("closed within a reply") from None
                 self._received += chunk
-                continue
-            reply = bytes(self._received[:end])
-            del self._received[:end]
-            return reply
+            else:
+                elements_left += count - 1
+        reply = bytes(self._received[:end])
+        del self._received[:end]
+        return reply
 
 
 class Oracle:

@@ -26,24 +26,31 @@ def encode_reply(reply: Reply) -> bytes:
     return encode_resp2([reply])
 
 
-def end_of_reply(stream: bytes | bytearray, start: int) -> int:
-    """Return the position after the reply that starts at ``start``. Raise IncompleteError."""
+def end_of_element(stream: bytes | bytearray, start: int) -> tuple[int, int]:
+    """Return the position after a value or an array's header, and the length of that array. Raise IncompleteError."""
     line_end = stream.find(CRLF, start)
     if line_end < 0:
         raise IncompleteError
     position = line_end + 2
     kind = stream[start : start + 1]
     if kind in (b"+", b"-", b":"):
-        return position
+        return position, 0
     size = int(stream[start + 1 : line_end])
     if kind == b"$":
-        position += max(size + 2, 0) if size >= 0 else 0
+        position += size + 2 if size >= 0 else 0
         if position > len(stream):
             raise IncompleteError
-        return position
+        return position, 0
     assert kind == b"*", bytes(stream[start : start + 40])
-    for _ in range(size):
-        position = end_of_reply(stream, position)
+    return position, max(size, 0)
+
+
+def end_of_reply(stream: bytes | bytearray, start: int) -> int:
+    """Return the position after the reply that starts at ``start``. Raise IncompleteError."""
+    position, elements_left = start, 1
+    while elements_left:
+        position, count = end_of_element(stream, position)
+        elements_left += count - 1
     return position
 
 

@@ -1,15 +1,17 @@
-"""A pytest plugin that sorts the tests into `make test`, `make test-all` and `make nightly`.
+"""A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly`, and times each file.
 
-Guarantees: each test is in exactly one part. One with the marker ``nightly`` is in ``--part=nightly``, one with a
-marker of ``BEYOND_MAKE_TEST`` in ``--part=rest``, and every other one in ``--part=basic``. With TEST_NO_SKIPS=1, a test
-that would be skipped fails.
+Guarantees: each test is in exactly one ``--part``. A test with the marker ``nightly`` is in ``nightly``, and one
+without a marker of ``BEYOND_MAKE_TEST`` in ``basic``. The others are in ``deployment``, ``clients`` or ``server``, by
+their path. With TEST_NO_SKIPS=1, a test that would be skipped fails.
 Leaves to the caller: marking single tests. Whole folders and files get their markers here.
 """
 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Generator
+from pathlib import Path
 from typing import Final, TypeVar
 
 import pytest
@@ -56,17 +58,48 @@ MAIN_SYSTEM_TESTS: Final = (
     "tests/system/test_durability.py",
     "tests/system/test_grpc.py",
     "tests/system/test_pipelines_with_scripts.py",
+    "tests/system/test_without_linux.py",
 )
 """The files of tests/system that `make test` runs."""
 
-KERNEL_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ")
+JOB_PATHS: Final = {
+    "deployment": (
+        "tests/helm/",
+        "tests/image/",
+        "tests/kubernetes/",
+        "tests/kvservice/process/test_systemd.py",
+        "tests/manifest/",
+        "tests/platforms/",
+        "tests/system/test_installing.py",
+    ),
+    "clients": (
+        "clients/tests/",
+        "tests/system/test_connect.py",
+        "tests/system/test_operator_tools.py",
+        "tests/system/test_packages.py",
+        "tests/system/test_shard_clients.py",
+    ),
+}
+"""The tests that the job ``server`` leaves to another job, unless `make test` runs them."""
+PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
+
+MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
 """The reasons for a skip that no installation can remove."""
+SLOWEST_FILES: Final = 20
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--part", choices=("basic", "rest", "nightly"), help="the tests that one target of make adds")
+    parser.addoption("--part", choices=PARTS, help="run only the tests of `make test`, of a job, or of `make nightly`")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare a small job the import of all other test files, which takes each worker many seconds."""
+    paths = JOB_PATHS.get(config.getoption("part"))
+    if paths and collection_path.is_file():
+        return not collection_path.relative_to(config.rootpath).as_posix().startswith(paths) or None
+    return None
 
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` looks at the markers.
@@ -81,9 +114,25 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def part_of(item: pytest.Item) -> str:
-    if item.get_closest_marker("nightly"):
+    markers = {marker.name for marker in item.iter_markers()}
+    if "nightly" in markers:
         return "nightly"
-    return "rest" if any(marker.name in BEYOND_MAKE_TEST for marker in item.iter_markers()) else "basic"
+    if markers.isdisjoint(BEYOND_MAKE_TEST):
+        return "basic"
+    return next((job for job, paths in JOB_PATHS.items() if item.nodeid.startswith(paths)), "server")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if not config.getoption("part"):
+        return
+    seconds: Counter[str] = Counter()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.nodeid.partition("::")[0]] += report.duration
+    terminalreporter.write_sep("=", f"slowest {SLOWEST_FILES} files")
+    for name, total in seconds.most_common(SLOWEST_FILES):
+        terminalreporter.write_line(f"{total:6.1f}s {name}")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -100,7 +149,7 @@ def failed_if_skipped(report: Report) -> Report:
     # pytest reports an expected failure as skipped too, but without the tuple.
     if os.environ.get("TEST_NO_SKIPS") == "1" and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
-        if not reason.startswith(KERNEL_LIMITS):
+        if not reason.startswith(MACHINE_LIMITS):
             report.outcome = "failed"
-            report.longrepr = f"this test may not be skipped in `make test-all`: {reason}"
+            report.longrepr = f"this test may not be skipped in CI: {reason}"
     return report

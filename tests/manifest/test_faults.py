@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvservice.process.server import EXIT_STORAGE
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import store
 from tests.harness.small_disk import needs_mount, small_disk
 from tests.helm.pods import POLL_SECONDS, READY_SECONDS_MAX, Pod, PodSet
@@ -67,7 +67,6 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
             pod.kill()
 
 
-@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 @pytest.mark.timeout(600)
 def test_pods_talk_tls_with_certificates_of_the_secret_that_is_named(tmp_path: Path) -> None:
     options = ("--set", "peerTls.existingSecret=redan-peers,shutdown.waitSeconds=1")  # and the secret, as by default

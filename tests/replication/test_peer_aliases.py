@@ -15,7 +15,7 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import InstallSnapshot
 from replication.peer_aliases import Aliases
 from replication.peers import PeerEvent
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.names import dropping_packets
 from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, until
 from tests.harness.peer_transports import each_transport  # noqa: F401
@@ -157,7 +157,6 @@ async def test_an_address_outside_the_own_domain_has_no_alias(names: Names, host
     assert (await ALIASES.find(f"{host}:7401", WAIT_SECONDS), names.asked) == ("", [])
 
 
-@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("valid_for", [f"DNS:{NAME}", "DNS:*.pods.test", f"DNS:{ALIAS},IP:{HERE},DNS:n3.pods.test"])
 async def test_the_certificate_is_verified_for_the_peers_own_name(tmp_path: Path, names: Names, valid_for: str) -> None:

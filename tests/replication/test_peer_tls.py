@@ -1,6 +1,6 @@
 """Mutual TLS between nodes: who shows no certificate of the nodes' authority is not heard, and files can be replaced.
 
-Certificates are made by the openssl program when the tests run.
+Certificates are made when the tests run.
 """
 
 from __future__ import annotations
@@ -17,11 +17,9 @@ from replication.core.messages import Heartbeat
 from replication.peer_channel import Dialer, server_credentials
 from replication.peer_pems import PeerTls, PemUnusable
 from replication.peer_server import PeerServer
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, until
 from tests.harness.peer_transports import each_transport  # noqa: F401
-
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
 
 @pytest.fixture(scope="module")

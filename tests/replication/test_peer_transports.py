@@ -15,6 +15,8 @@ from typing import Any
 import grpc
 import pytest
 import uvloop
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from redan.raft.v1 import raft_pb2
 from replication.busy_peers import BusyPeers
@@ -23,12 +25,15 @@ from replication.http2 import connecting
 from replication.peer_link import EXCHANGE
 from replication.peer_pems import PeerTls
 from replication.peer_servicer import ForwardStream
-from tests.harness.certificates import OPENSSL, authority, certificate, openssl
+from tests.harness.certificates import authority, certificate
 from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, closed_port, until
 from tests.harness.peer_transports import NEEDS_COMPILED
 from tests.harness.snapshots import MEMBERS, write_snapshot
 
-pytestmark = [NEEDS_COMPILED, pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")]
+pytestmark = NEEDS_COMPILED
+ONLY_SIGNS_CERTIFICATES = x509.KeyUsage(
+    *[False] * 5, key_cert_sign=True, crl_sign=False, encipher_only=False, decipher_only=False
+)
 
 SECRET = "correct horse battery staple"
 HEARTBEAT = Heartbeat(3, 100, 7)
@@ -311,12 +316,7 @@ async def test_a_wildcard_stands_for_one_label(
 
 @pytest.mark.parametrize("trusted", ["root", "intermediate", "itself"])
 async def test_any_certificate_of_the_chain_can_be_the_authority(tmp_path: Path, signer: Path, trusted: str) -> None:
-    middle = tmp_path / "middle.pem"
-    openssl(
-        *("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"),
-        *("-subj", "/CN=middle", "-keyout", str(middle.with_suffix(".key")), "-out", str(middle)),
-        *("-CA", str(signer), "-CAkey", str(signer.with_suffix(".key"))),
-    )
+    middle = authority(tmp_path, "middle", signer=signer)
     leaf = certificate(tmp_path, "node", middle)
     chain = tmp_path / "chain.pem"
     chain.write_text(leaf.certificate.read_text() + middle.read_text())
@@ -326,19 +326,21 @@ async def test_any_certificate_of_the_chain_can_be_the_authority(tmp_path: Path,
 
 
 @pytest.mark.parametrize(
-    ("key", "extension"),
+    ("key_bits", "extension"),
     [
-        ("rsa:1024", "keyUsage=keyCertSign"),
-        ("rsa:2048", "basicConstraints=CA:FALSE"),
-        ("rsa:2048", "extendedKeyUsage=serverAuth"),
+        (
+            1024,
+            ONLY_SIGNS_CERTIFICATES,
+        ),
+        (2048, x509.BasicConstraints(ca=False, path_length=None)),
+        (2048, x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])),
     ],
+    ids=["short key", "not marked as a CA", "only for servers"],
 )
-async def test_an_unusual_authority_that_grpc_trusts_is_trusted(tmp_path: Path, key: str, extension: str) -> None:
-    root = tmp_path / "root.pem"
-    openssl(
-        *("req", "-x509", "-newkey", key, "-nodes", "-days", "2", "-subj", "/CN=root", "-addext", extension),
-        *("-keyout", str(root.with_suffix(".key")), "-out", str(root)),
-    )
+async def test_an_unusual_authority_that_grpc_trusts_is_trusted(
+    tmp_path: Path, key_bits: int, extension: x509.ExtensionType
+) -> None:
+    root = authority(tmp_path, "root", key=rsa.generate_private_key(65537, key_bits), extension=extension)
     tls = certificate(tmp_path, "node", root)
     for client in (True, False):
         assert await is_reached(tmp_path, tls, tls, "127.0.0.1", client=client, server=not client)

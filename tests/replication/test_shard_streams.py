@@ -16,7 +16,7 @@ from replication.peer_secret import ClusterSecret
 from replication.peer_server import PeerServer
 from replication.peer_servicer import PeerServicer
 from replication.shard_streams import ShardStream, ShardStreams
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.replication.test_peer_aliases import ALIAS, ALIASES, NAME, names  # noqa: F401
 
 each_transport = pytest.mark.parametrize(
@@ -81,7 +81,6 @@ async def test_a_node_with_another_secret_delivers_nothing(options: PeerOptions)
 
 
 @each_transport
-@pytest.mark.skipif(OPENSSL is None, reason="needs openssl")
 @pytest.mark.parametrize("signer", ["ours", "foreign"])
 async def test_a_stream_goes_through_an_alias_and_needs_a_certificate_of_the_ca(options, signer, names, tmp_path):  # noqa: F811
     names[ALIAS] = "127.0.0.1"

@@ -13,12 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
+from cryptography import x509
 
 from kvservice.http.admin import CONNECTIONS_MAX
 from kvservice.security.client_tls import end_of
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from replication.peer_pems import PeerTls
-from tests.harness.certificates import OPENSSL
 from tests.harness.cluster_processes import ClusterProcesses, Writer
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
@@ -33,8 +33,6 @@ from tests.security.doors import (
     tls_options,
     until,
 )
-
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
 TLS_PORTS = [f"{port}_tls" for port in PORTS]
 SERVED = {
@@ -238,7 +236,6 @@ def test_redis_cli_talks_by_tls(node, files):
     assert subprocess.run(command, capture_output=True, timeout=60, check=True).stdout == b"OK\n"
 
 
-def test_the_end_of_a_certificate_is_that_which_openssl_tells(files):
-    command = ["openssl", "x509", "-enddate", "-noout", "-in", str(files.node.certificate)]
-    told = subprocess.run(command, capture_output=True, check=True, text=True).stdout.strip().removeprefix("notAfter=")
-    assert end_of(files.node.certificate.read_text()) == ssl.cert_time_to_seconds(told)
+def test_the_expiry_time_of_a_certificate_is_read_correctly(files):
+    expected = x509.load_pem_x509_certificate(files.node.certificate.read_bytes()).not_valid_after_utc
+    assert end_of(files.node.certificate.read_text()) == expected.timestamp()

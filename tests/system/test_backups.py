@@ -28,7 +28,7 @@ from kvservice.backup.archive import PART_BYTES
 from kvservice.backup.times import format_time
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_running, restored, until, until_said
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
@@ -325,7 +325,6 @@ def test_a_node_that_was_set_back_by_a_copy_of_its_disk_is_refused(tmp_path: Pat
         assert "log differs" in back_up(target, other, code=2)
 
 
-@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 def test_only_a_user_with_all_rights_backs_up_and_users_are_restored_but_waiting_clients_are_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,10 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
-
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
 # SORT is held up for the same time on every machine. A call through PyDLL keeps the interpreter lock, as a sort does.
 SLOW_SORT = """

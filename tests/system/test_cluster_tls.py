@@ -8,10 +8,8 @@ import pytest
 
 from kvservice.cli.settings import serve_command
 from replication.peer_pems import PeerTls
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
-
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
 
 def options(tls: PeerTls) -> tuple[str, ...]:

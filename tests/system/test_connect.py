@@ -59,7 +59,7 @@ def _installed() -> None:
         and all(path.exists() for path in (JAVA / "classes", PACKAGES / "jars", PACKAGES / "node_modules"))
         and subprocess.run(["php", "--ri", "redis"], capture_output=True, check=False).returncode == 0
     ):
-        pytest.skip("make debian-tools user-tools installs the clients")
+        pytest.skip("make client-tools installs the clients")
 
 
 class Row(NamedTuple):

@@ -10,13 +10,11 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing, store
 from tests.harness.process import TIMEOUT_S
 from tests.released.programs import TODAY, released_program
 from tests.security.doors import channel_of
-
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
 OLD, NEW = "hush-old-password", "hush-new-password"
 OLD_SECRET, NEW_SECRET = "hush-old-cluster-secret", "hush-new-cluster-secret"

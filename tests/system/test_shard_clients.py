@@ -110,7 +110,7 @@ def contents(node, only=None):
 
 @pytest.mark.skipif(
     not (which("java") and which("node") and (JAVA / "classes").exists() and (PACKAGES / "clients" / "go").exists()),
-    reason="make debian-tools user-tools installs the clients",
+    reason="make client-tools installs the clients",
 )
 def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
     # On a busy machine a parcel can take longer than the usual 2 s, after which its slots answer TRYAGAIN.

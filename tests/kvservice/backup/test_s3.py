@@ -13,7 +13,7 @@ import pytest
 from kvservice.backup.errors import UsageError
 from kvservice.backup.s3_settings import settings_of
 from tests.harness.backups import S3_PYTHON, back_up, listed, redan, restored, s3_server
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import free_ports
 from tests.harness.process import TIMEOUT_S, NodeProcess
 
@@ -30,8 +30,8 @@ def ask(variables: dict[str, str], method: str, path: str, body: bytes = b"") ->
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    if not S3_PYTHON.exists() or OPENSSL is None:
-        pytest.skip("needs openssl and .ci/install/s3_tools")
+    if not S3_PYTHON.exists():
+        pytest.skip("needs .ci/install/s3_tools")
     folder = tmp_path_factory.mktemp("s3")
     cert, key, signer = certificate(folder, "s3", authority(folder, "ca"))[:3]
     with s3_server(folder / "s3.log", "--ssl-cert", cert, "--ssl-key", key) as url:

@@ -12,12 +12,11 @@ import pytest
 
 from kvservice.cli import handshakes
 from kvservice.cli.program import run_command
-from tests.harness.certificates import OPENSSL, openssl
+from tests.harness.certificates import encrypted_key
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.tls_nodes import PASSWORD, SERVER_NAME, USER, Certificates, address_of, tls_nodes, tls_options
 
-pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl makes the certificates")
 Nodes = dict[str, NodeProcess]
 Capture = pytest.CaptureFixture[str]
 MUTUAL: Final = "--cacert ca.pem --cert good.crt --key good.key"
@@ -29,7 +28,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     made = Certificates(folder)
     (folder / "password").write_text(PASSWORD, encoding="utf-8")
     (folder / "damaged.pem").write_bytes(made.ca.read_bytes()[:200])
-    openssl("pkey", "-in", str(made.good.key), "-aes128", "-passout", "pass:secret", "-out", str(folder / "locked.key"))
+    (folder / "locked.key").write_bytes(encrypted_key(made.good.key, b"secret"))
     for file in (made.good.certificate, made.good.key, made.good.authority):
         (folder / f"windows-{file.name}").write_bytes(codecs.BOM_UTF8 + file.read_bytes().replace(b"\n", b"\r\n"))
     return made

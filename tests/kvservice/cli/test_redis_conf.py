@@ -38,6 +38,7 @@ def load(text: str, **flags: str) -> tuple[Config, str]:
 
 
 @pytest.mark.root
+@pytest.mark.tools
 @pytest.mark.skipif(not os.access(DEBIAN, os.R_OK), reason="the redis.conf of Debian's redis-server cannot be read")
 def test_every_directive_of_debian_s_file_is_taken_or_listed() -> None:
     loaded, notes = load_redis_conf(DEBIAN, {}, {})

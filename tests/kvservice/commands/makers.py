@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache
 from random import Random
 
 Call = list[bytes]
@@ -34,6 +35,7 @@ def one_of(*choices: bytes) -> Maker:
     return lambda chance: [chance.choice(choices)]
 
 
+@cache
 def word(*choices: bytes) -> Maker:
     """One of some words, sometimes in another letter case."""
     return one_of(*choices * 3, *(choice.lower() for choice in choices), *(choice.title() for choice in choices))

@@ -21,12 +21,16 @@ CALLS = {"lists": LISTS, "streams": STREAMS} | {f"newer {name}": family.REDIS fo
 def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, seed: int) -> None:
     chance = Random(seed)
     calls = [call for name in sorted(CALLS[kind]) for call in whole_pool_of(name)]
+    names: list[bytes] = []
     for step in range(2000):
-        ours.run(*chance.choice(calls if step % 4 else stores(kind)))
+        call = chance.choice(calls if step % 4 else stores(kind))
+        ours.run(*call)
         if step % 50 == 0:
             ours.run(b"EXPIRE", b"b", b"%d" % chance.choice([0, 1000]))
         db = ours.databases[0]
-        keys = list(db.items())
+        # Going through all slots after each step would take most of the time. A key that is missed shows in the count.
+        keys = [(key, value) for key in {*call, *names} if (value := db.get(key)) is not None]
+        names = [key for key, _value in keys]
         assert db.key_count == len(keys)
         stored = sum(key_cost(key) + cost_of(value) for key, value in keys)
         assert db.bytes_used == stored + EXPIRY_BYTES * db.expiry_count, f"step {step}"

@@ -18,7 +18,7 @@ import pytest
 import redis
 
 from kvservice.migration.target import Target
-from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.process import ROOT, TIMEOUT_S
 from tests.harness.scripts import ALWAYS, SCRIPTS, steps_of
@@ -191,7 +191,6 @@ def test_a_failover_of_the_source_never_waits_for_the_import(node: Node, source:
         assert following.said.count("aborted it") == 1
 
 
-@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) -> None:
     signer, [port] = authority(tmp_path, "ca"), free_ports(1)
     certificate(tmp_path, "own", signer)

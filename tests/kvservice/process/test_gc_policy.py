@@ -35,6 +35,7 @@ def settled() -> Iterator[None]:
     gc.set_threshold(*thresholds)
     gc.unfreeze()
     gc.collect()
+    gc.freeze()
 
 
 @pytest.mark.parametrize("running", [0, 50, 1000])

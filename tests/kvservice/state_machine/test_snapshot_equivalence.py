@@ -73,7 +73,7 @@ class Observed:
 def keys_of(database):
     return {
         key: (type_of(value).frozen(value), type_of(value).encoding(value), database.expiry_of(key))
-        for slot in filter(None, database.values)
+        for slot in filter(None, database.values if database.key_count else ())
         for key, value in slot.items()
         if database.get(key) is not None
     }

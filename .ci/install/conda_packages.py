@@ -1,0 +1,34 @@
+"""Install packages of conda-forge, with their dependencies, into a folder: `conda_packages.py FOLDER NAME=VERSION...`.
+
+This needs neither root nor conda. A version such as 3.14 stands for the newest release that begins so.
+
+Guarantees: does nothing if the folder already has these packages. After a failure, the next run starts from scratch.
+"""
+
+import asyncio
+import shutil
+import sys
+from pathlib import Path
+
+from rattler import VirtualPackage, install, solve
+
+
+async def install_packages(folder: Path, wanted: list[str]) -> None:
+    """Install the packages, unless they are there."""
+    stamp, names = folder / "installed", ", ".join(wanted)
+    if stamp.exists() and stamp.read_text() == names:
+        return
+    print(f"install: {names} from conda-forge", flush=True)
+    shutil.rmtree(folder, ignore_errors=True)
+    specifications = [f"{package.replace('=', ' ')}.*" for package in wanted]
+    packages = await solve(["conda-forge"], specifications, virtual_packages=VirtualPackage.detect())
+    await install(packages, folder, show_progress=False)
+    stamp.write_text(names)
+
+
+if __name__ == "__main__":
+    folder, *wanted = sys.argv[1:]
+    try:
+        asyncio.run(install_packages(Path(folder).resolve(), wanted))
+    except Exception as error:  # The errors of rattler have no common base class.
+        sys.exit(f"install: {', '.join(wanted)} cannot be installed from conda-forge: {error}")

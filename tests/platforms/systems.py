@@ -1,0 +1,102 @@
+"""Copies of the checked-out commit, on this machine or in a bare Debian, in which commands run as a newcomer's would.
+
+Leaves to the caller: being root, for a bare Debian.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import ssl
+import subprocess
+import sys
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.harness.process import ROOT
+
+NEWEST_PYTHON = "3.14"
+ORDINARY_USER = 1000
+HOST_FILES = ("/etc/hosts", "/etc/resolv.conf")
+CA_BUNDLE = "/etc/host-ca-bundle.pem"
+PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "PIP_INDEX_URL")
+# The mounts belong to a namespace of their own, so they end with the command. Its processes do, too.
+ENTER = """
+root=$1 user=$2 && shift 2
+mount --bind "$root" "$root" && mount --rbind /dev "$root/dev" && mount --rbind /sys "$root/sys" &&
+  mount -t proc proc "$root/proc" && chroot --userspec="$user:$user" "$root" env --chdir=/home/newcomer/redan "$@"
+"""
+
+
+@dataclass
+class Copy:
+    """A copy of the sources, with the way to run a command in it."""
+
+    folder: Path
+    log: Path
+    environment: dict[str, str]
+    prefix: list[str] = field(default_factory=list)
+
+    def start(self, *command: str, **variables: str) -> subprocess.Popen:
+        """Start a command in a process group of its own; its output is added to the log."""
+        with self.log.open("ab") as log:
+            return subprocess.Popen(
+                [*self.prefix, *command],
+                cwd=self.folder,
+                env=self.environment | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+
+def shallow_clone(folder: Path) -> None:
+    subprocess.run(["git", "clone", "--quiet", "--depth=1", ROOT.as_uri(), folder], check=True)
+
+
+def source_archive(folder: Path) -> None:
+    folder.mkdir(parents=True)
+    packed = subprocess.run(["git", "archive", "HEAD"], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
+
+
+def conda_python(version: str) -> Path:
+    """Install a Python of conda-forge into build/, and return its program."""
+    folder = ROOT / "build" / f"python-{version}"
+    subprocess.run([sys.executable, ROOT / ".ci/install/conda_packages.py", folder, f"python={version}"], check=True)
+    return folder / "bin" / "python"
+
+
+def with_conda_python(place: Path, log: Path) -> Copy:
+    """Return a shallow clone on this machine that uses the newest Python."""
+    shallow_clone(place / "redan")
+    # Settings of an outer make, or of CI, are not a newcomer's.
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "TEST_", "REDAN_"))}
+    return Copy(place / "redan", log, inherited | {"PYTHON": str(conda_python(NEWEST_PYTHON))})
+
+
+def in_bare_debian(place: Path, log: Path, suite: str, user: int, copy_sources) -> Copy:
+    """Return a copy in a Debian that has only what the README asks for."""
+    root, home = place / "root", place / "root/home/newcomer"
+    packages = "--include=python3-venv,make,git,ca-certificates"
+    subprocess.run(
+        ["mmdebstrap", "--quiet", "--variant=minbase", packages, "--skip=output/dev", suite, root], check=True
+    )
+    for name in HOST_FILES:
+        shutil.copyfile(name, f"{root}{name}")
+    shutil.copyfile(ssl.get_default_verify_paths().cafile, f"{root}{CA_BUNDLE}")
+    if user:
+        subprocess.run(["chroot", root, "useradd", f"--uid={user}", "--user-group", "newcomer"], check=True)
+    copy_sources(home / "redan")
+    subprocess.run(["chown", "-R", f"{user}:{user}", home], check=True)
+    environment = {
+        "PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        "HOME": "/home/newcomer",
+        "LANG": "C.UTF-8",
+        "PIP_CERT": CA_BUNDLE,
+        "SSL_CERT_FILE": CA_BUNDLE,
+        **{name: os.environ[name] for name in PROXY_VARIABLES if name in os.environ},
+    }
+    unshare = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
+    return Copy(home / "redan", log, environment, [*unshare, "sh", "-c", ENTER, "sh", str(root), str(user)])

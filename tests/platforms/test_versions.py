@@ -1,0 +1,62 @@
+"""A node runs at both ends of the supported versions: on the newest Python, and with the lowest dependencies."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.harness.process import ROOT
+from tests.image.sources import source_files
+from tests.platforms.served import check_writes_survive_a_kill
+from tests.platforms.systems import NEWEST_PYTHON, Copy, conda_python
+
+pytestmark = [pytest.mark.tools, pytest.mark.timeout(1200)]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+OLDEST_PYTHON = PROJECT["requires-python"].removeprefix(">=")
+
+
+def installed(folder: Path, python: str, requirements: list[str], **variables: str) -> Copy:
+    """Install the working tree with pip into a new environment for a version of Python."""
+    for path in source_files():
+        (folder / "sources" / path).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / path, folder / "sources" / path)
+    environment = {name: value for name, value in os.environ.items() if name not in ("REDAN_COMPILED", "PYTHONPATH")}
+    subprocess.run([conda_python(python), "-m", "venv", "--without-pip", folder / "venv"], check=True)
+    pip = [sys.executable, "-m", "pip", "--python", folder / "venv", "install", "--quiet", "--no-compile"]
+    subprocess.run([*pip, *requirements, folder / "sources"], env=environment | variables, check=True)
+    return Copy(folder, folder / "log", environment)
+
+
+def check_node(copy: Copy, hot_path: str) -> None:
+    serve = ("venv/bin/redan", "serve", "--data-dir", "data")
+    check_writes_survive_a_kill(lambda variables: copy.start(*serve, **variables), copy.log, hot_path)
+    assert copy.start("venv/bin/redan", "verify", "data").wait() == 0, copy.log.read_text()
+
+
+def test_the_newest_python_is_the_last_one_that_the_package_names():
+    assert [name for name in PROJECT["classifiers"] if ":: Python :: 3." in name][-1].endswith(NEWEST_PYTHON)
+
+
+def test_all_modules_are_built_and_serve_on_the_newest_python(tmp_path):
+    # Optimizing would take most of the time.
+    compiler = tmp_path / "quick-gcc"
+    compiler.write_text('#!/bin/sh\nexec gcc "$@" -O0\n')
+    compiler.chmod(0o755)
+    copy = installed(tmp_path, NEWEST_PYTHON, ["--constraint", str(ROOT / "requirements.lock")], CC=str(compiler))
+    shutil.copy(ROOT / "compiled_modules.py", tmp_path)
+    for action in ("require", "load"):
+        assert copy.start("venv/bin/python", "compiled_modules.py", action).wait() == 0, copy.log.read_text()
+    check_node(copy, "compiled")
+
+
+def test_a_node_serves_with_the_lowest_allowed_dependencies(tmp_path):
+    lowest = [requirement.replace(">=", "==") for requirement in PROJECT["dependencies"]]
+    assert all("==" in requirement for requirement in lowest)
+    # The Python fallbacks use more of the dependencies than the compiled modules do.
+    check_node(installed(tmp_path, OLDEST_PYTHON, lowest, REDAN_COMPILED="no"), "python")
