@@ -254,8 +254,8 @@ pytest: install ## Tests of your choice: PYTEST_ARGS="tests/persistence -k torn"
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
-pytest-python: install ## The same without the compiled modules
-	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
+pytest-python: install ## The same without the compiled modules, and with a new interpreter for each node
+	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
 test-clients: client-unit-tests ## The clients in all languages, through the death of a leader; says which tools are missing

@@ -10,6 +10,7 @@ import os
 import sys
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 
 # Tests start hundreds of nodes. Where the environment forbids byte code, each would compile for seconds.
@@ -25,6 +26,15 @@ settings.load_profile("same-examples")
 
 
 def pytest_collection_finish() -> None:
-    """Keep the many thousand collected tests out of every later garbage collection."""
+    """Keep the many thousand collected tests out of every later garbage collection, and collect less often."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000)
+
+
+@pytest.fixture(scope="module")
+def unforked_nodes():
+    """Give each node a new interpreter, for tests that look at its start or its memory (harness/fork_server)."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TEST_FORK_NODES", "no")
+        yield

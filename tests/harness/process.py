@@ -24,6 +24,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from tests.harness.fork_server import ForkedNode, can_fork
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 # Waits are over in seconds; a machine that does much else may take this long.
 TIMEOUT_S: Final = 60.0
@@ -44,7 +46,7 @@ class NodeProcess:
         """The checkout whose program runs."""
         self.wrapper: tuple[str, ...] = ()
         """A command that prepares the process and then executes its arguments."""
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: subprocess.Popen[bytes] | ForkedNode | None = None
         self.addresses: dict[str, tuple[str, int]] = {}
 
     @property
@@ -67,16 +69,22 @@ class NodeProcess:
         """Start the node and wait for nothing; where it listens is not known yet."""
         self.addresses = {}
         addresses = [argument for plane in PLANES for argument in (f"--{plane}-addr", "127.0.0.1:0")]
-        command = [sys.executable, "-m", "kvservice", "serve", "--data-dir", str(self.data_dir), "--log-format", "json"]
-        environment = {**os.environ, **self.environment}
+        arguments = ["serve", "--data-dir", str(self.data_dir), "--log-format", "json", *addresses]
+        arguments += map(str, self._options)
+        environment = {
+            name: str(value) for name, value in {**os.environ, **self.environment}.items() if value is not None
+        }
         with self.log_path.open("wb") as output:
+            if self.code == ROOT and not self.wrapper and can_fork(environment):
+                self._process = ForkedNode(arguments, environment, self.log_path)
+                return
             self._process = subprocess.Popen(
-                [*self.wrapper, *command, *addresses, *self._options],
+                [*self.wrapper, sys.executable, "-m", "kvservice", *arguments],
                 cwd=self.code,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                env={name: value for name, value in environment.items() if value is not None},
+                env=environment,
             )
 
     def wait_until_ready(self) -> None:

@@ -53,6 +53,7 @@ def test_cut_at_every_byte_the_tail_is_never_damage_and_ends_with_the_last_whole
         assert tail.case in "BC"
 
 
+@pytest.mark.slow
 def test_cut_around_every_frame_and_in_all_of_the_last_two_the_log_opens_and_keeps_all_whole_batches() -> None:
     disk, path, content = full_log(FULL)
     frames = frames_of(disk, path)

@@ -29,6 +29,7 @@ RUNS = {
 
 
 @pytest.mark.parametrize("name", RUNS)
+@pytest.mark.slow
 def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeypatch):
     monkeypatch.setattr(pausing, "PIECE", 1)
     world = World(2, RUNS[name])

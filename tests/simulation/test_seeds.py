@@ -37,7 +37,7 @@ def failed_seeds() -> list[tuple[int, float, str]]:
     return [(int(seed), float(seconds), why) for seed, seconds, why in rows]
 
 
-@pytest.mark.parametrize("group", range(GROUPS))
+@pytest.mark.parametrize("group", [0, 1, *(pytest.param(group, marks=pytest.mark.slow) for group in range(2, GROUPS))])
 def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
     reports = [simulate(seed, SECONDS) for seed in SEEDS if seed % GROUPS == group]
     for report in reports:
@@ -61,6 +61,7 @@ def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults:
     [TRANSACTIONS._replace(scripters=2, types=("string", "list", "set", "zset")), LEASED, EVENTS, RANGES],
     ids=["transactions", "leased", "events", "ranges"],
 )
+@pytest.mark.slow
 def test_nothing_goes_wrong_where_entries_pause(
     conditions: Conditions, faults: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +123,7 @@ def test_what_clients_wait_for_is_taken_once_and_not_lost(faults: tuple[str, ...
 
 
 @pytest.mark.parametrize(("seed", "seconds", "why"), failed_seeds(), ids=lambda value: str(value)[:40])
+@pytest.mark.slow
 def test_a_seed_that_failed_once_does_not_fail_again(seed: int, seconds: float, why: str) -> None:
     report = simulate(seed, seconds)
     assert report.failure is None, f"{why}, once. Now: {report.failure.reason}\n{report.failure.detail}"
@@ -166,6 +168,7 @@ def test_only_a_node_alone_waits_for_its_disk_and_only_for_a_quick_one(
     assert bool(world.counts["waits for a disk"]) is waits
 
 
+@pytest.mark.slow
 def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None:
     assert {World(seed).settings.read_lease for seed in range(60)} == {True, False}
     world = World(1, LEASED)
@@ -175,6 +178,7 @@ def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_relative_times_to_live_pass_in_their_own_time_whatever_clocks_were_set_to(seed: int) -> None:
     world = World(seed, Conditions(3, ("clock step", "transfer", "kill"), 700_000, 200_000))
     world.run(60)

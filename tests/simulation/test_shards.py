@@ -25,7 +25,9 @@ RUNS = {
 }
 
 
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize(
+    "name", [name if name == "failovers" else pytest.param(name, marks=pytest.mark.slow) for name in RUNS]
+)
 def test_nothing_is_lost_or_repeated_while_slots_move(name):
     world = ShardedWorld(2, RUNS[name])
     with differently_encoded():
@@ -49,29 +51,34 @@ def run_with(**changes) -> dict:
 FAILING = ("kill", "partition", "snapshot", "cut between shards", "kill in a move", "transfer in a move")
 
 
+@pytest.mark.slow
 def test_a_queue_loses_and_repeats_nothing_and_tokens_rise_while_slots_move():
     clients = run_with(faults=TAKER_FAULTS, takers=3, lockers=3)
     assert len(clients["w0"].queue.taken) > 10
     assert len(register_of(clients.values()).holders) > 1
 
 
+@pytest.mark.slow
 def test_no_element_is_lost_when_blocked_clients_leave_while_slots_move():
     clients = run_with(nodes=1, faults=LOSSLESS_FAULTS, pause_us=50_000, takers=4)
     assert len(clients["w0"].queue.taken) > 10
 
 
+@pytest.mark.slow
 def test_jobs_and_deadlines_survive_moves():
     clients = run_with(faults=FAILING, workers=2, field_clients=3)
     assert len(clients["b0"].queue.taken) > 10
     assert hashes_of(clients.values()).checked > 10
 
 
+@pytest.mark.slow
 def test_a_consumer_group_survives_moves_and_no_message_arrives_twice():
     clients = run_with(faults=FAILING, consumers=3, publishers=2)
     assert len(clients["g0"].shared.confirmed) > 10
     assert sum(len(audience) > 3 for audience in clients["l0"].audience.values()) > 10
 
 
+@pytest.mark.slow
 def test_idempotent_jobs_and_compare_and_set_survive_moves():
     clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
     assert len(clients["xw0"].jobs.finished) > 3

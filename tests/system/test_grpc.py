@@ -16,6 +16,8 @@ from redan.kv.v1 import kv_pb2
 from tests.harness.process import NodeProcess
 from tests.kvservice.grpc.local_node import Client, failure_of
 
+pytestmark = pytest.mark.usefixtures("unforked_nodes")
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[NodeProcess]:

@@ -26,6 +26,8 @@ from tests.harness.hostile import (
 )
 from tests.harness.process import NodeProcess
 
+pytestmark = pytest.mark.usefixtures("unforked_nodes")
+
 MIB = 1 << 20
 PING = encode_command([b"PING"])
 PONG = b"+PONG\r\n"

@@ -11,6 +11,8 @@ import pytest
 from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
 
+pytestmark = pytest.mark.usefixtures("unforked_nodes")
+
 LIMIT = "16mb"
 GROWTH_BYTES_MAX = 200 << 20
 """A reply is copied a few times on its way. Each test asks for 400 MiB or more."""

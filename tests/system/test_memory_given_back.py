@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.harness.cluster_processes import ClusterProcesses
+
+pytestmark = pytest.mark.usefixtures("unforked_nodes")
 
 VALUE_BYTES = 50_000
 """Too short for pages of its own, which the allocator would give back by itself."""

@@ -26,6 +26,8 @@ from tests.kvservice.grpc.http2_frames import (
     request_headers,
 )
 
+pytestmark = pytest.mark.usefixtures("unforked_nodes")
+
 MB = 1024 * 1024
 LIMITS = ("--fsync", "os", "--query-buffer-bytes-max", "16mb", "--output-buffer-bytes-max", "16mb")
 """All clients together may hold 32 MiB."""
