@@ -134,14 +134,16 @@ class Housekeeping:
         replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
         self._watch_clock(now_s)
         machine = replica.machine
-        if replica.status.refusal is None and replica.stats.is_expiring_actively and not replica.pauses.is_paused:
+        if self._may_expire:
             if machine.notifications.table.is_needed:
                 self._replica.active_expiry.tick()
             else:
                 self._move_time_if_due()
             self._expire()
             replica.field_expiry.tick()
-        self._measure_memory(now_s)
+        # Measuring may replace the dicts of a slot, which a paused command may still hold.
+        if not machine.is_paused:
+            self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             replica.stats.sample(now_s, machine.memory.used_bytes)
         gc_policy.allow_full(not machine.is_paused)
@@ -150,6 +152,13 @@ class Housekeeping:
         if now_s >= self._idle_due_s:
             self._idle_due_s = now_s + IDLE_SECONDS
             self._listener.close_idle(now_s)
+
+    @property
+    def _may_expire(self) -> bool:
+        """Whether keys may be removed now. They may not while clients are paused, or an entry is half applied."""
+        replica = self._replica
+        is_paused = replica.pauses.is_paused or replica.machine.is_paused
+        return replica.status.refusal is None and replica.stats.is_expiring_actively and not is_paused
 
     def _measure_memory(self, now_s: float) -> None:
         """Measure one slot range per elapsed tick, until all have been measured since the last work."""
@@ -178,6 +187,9 @@ class Housekeeping:
 
     def _expire(self) -> None:
         """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
+        # An entry may have paused since the last turn. A later tick then removes the rest.
+        if not self._may_expire:
+            return
         replica = self._replica
         machine = replica.machine
         started_ns = perf_counter_ns()

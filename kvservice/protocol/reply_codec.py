@@ -9,9 +9,9 @@ An error is an array of bin: its class name, the name of its nearest base class 
 status, reason and text. A reader that does not know the class can therefore still report the error as the writer meant
 it.
 
-Guarantees: ``decode_replies(encode_replies(replies))`` gives equal replies of the same classes. Any other bytes either
-decode to replies or raise ``RepliesDamaged``. ``PackedPieces`` decode to a ``LongReply`` whose pieces are decoded on
-demand.
+Guarantees: ``decode_replies(encode_replies(replies))`` gives equal replies of the same classes, but a reply that is
+nested too deeply becomes the error ``ReplyTooDeep``. Any other bytes either decode to replies or raise
+``RepliesDamaged``. ``PackedPieces`` decode to a ``LongReply`` whose pieces are decoded on demand.
 Leaves to the caller: limiting sizes (an encoding is at most 4 GiB).
 Reference: the MessagePack specification.
 """
@@ -26,7 +26,7 @@ from typing import Final, cast
 import msgspec
 
 from kvservice import errors
-from kvservice.errors import RedanError
+from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.protocol.long_reply import KINDS, LongReply, PackedPieces
 from kvservice.protocol.reply import (
     NULL_ARRAY,
@@ -67,12 +67,25 @@ _STRINGS: Final = frozenset({bytes, type(None)})
 _INTEGER_MIN: Final = -(1 << 63)
 _INTEGER_MAX: Final = (1 << 64) - 1
 _FOREIGN_CLASSES_MAX: Final = 256
+_FRAMES_MAX: Final = 800
+"""How much of Python's recursion limit, 1,000, a reply may use when it is encoded or decoded. Only a script can exceed
+it: Lua returns up to 350 levels, which is enough for arrays, but maps and sets get 200."""
+_ARRAY_FRAMES: Final = 2
+_EXTENSION_FRAMES: Final = 4
 
 Packed = bytes | int | float | bool | str | list["Packed"] | msgspec.msgpack.Ext | None
 
 
 class RepliesDamaged(ValueError):  # noqa: N818 - named like the other errors
     """The bytes are no encoding of replies."""
+
+
+class ReplyTooDeep(OutcomeUnknownError):  # noqa: N818 - named like the other errors
+    """The command ran, and its reply cannot be sent to another node or stored."""
+
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "REPLY_TOO_LARGE"
+    default_text = "the command was executed, but its reply is nested too deeply to be passed on or kept"
 
 
 def _are_scalars(replies: Sequence[object]) -> bool:
@@ -90,7 +103,14 @@ def encode_replies(replies: Sequence[Reply]) -> bytes:
             return _encode(replies)
         except OverflowError:
             pass  # an integer beyond 64 bits
-    return _encode(["OK" if reply is OK else _pack(reply) for reply in replies])
+    return _encode(["OK" if reply is OK else _pack_or_refuse(reply) for reply in replies])
+
+
+def _pack_or_refuse(reply: Reply) -> Packed:
+    try:
+        return _pack(reply, _FRAMES_MAX)
+    except ReplyTooDeep as error:
+        return _pack(ErrorReply(error), 0)
 
 
 def decode_replies(encoded: bytes) -> list[Reply]:
@@ -106,7 +126,7 @@ def decode_replies(encoded: bytes) -> list[Reply]:
         raise RepliesDamaged(f"no replies: {error}") from error
 
 
-def _pack(reply: Reply) -> Packed:
+def _pack(reply: Reply, frames_left: int) -> Packed:
     if reply is OK:
         return "OK"
     kind = type(reply)
@@ -117,7 +137,7 @@ def _pack(reply: Reply) -> Packed:
         return cast("Packed", reply)
     match reply:
         case LongReply():
-            return _pack(reply.whole())
+            return _pack(reply.whole(), frames_left)
         case Status():
             return _pack_status(reply.text)
         case ErrorReply():
@@ -129,15 +149,29 @@ def _pack(reply: Reply) -> Packed:
         case Coordinate() | PrintedDouble():
             return _pack_double(reply)
         case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
-            return msgspec.msgpack.Ext(_LISTS[type(reply)], encode_replies(reply))
+            return _pack_extension(_LISTS[type(reply)], reply, frames_left)
         case list():
+            inner = _after_nesting(frames_left, _ARRAY_FRAMES)
             if set(map(type, reply)) <= _STRINGS:
                 return cast("Packed", reply)
-            return [_pack(element) for element in reply]
+            return [_pack(element, inner) for element in reply]
         case dict():
-            return msgspec.msgpack.Ext(_MAP, encode_replies(list(chain.from_iterable(reply.items()))))
+            return _pack_extension(_MAP, list(chain.from_iterable(reply.items())), frames_left)
         case _:
             raise TypeError(f"{kind.__name__} is no reply")
+
+
+def _after_nesting(frames_left: int, frames: int) -> int:
+    if frames_left < frames:
+        raise ReplyTooDeep
+    return frames_left - frames
+
+
+def _pack_extension(code: int, elements: list[Reply], frames_left: int) -> Packed:
+    inner = _after_nesting(frames_left, _EXTENSION_FRAMES)
+    if _is_native(elements):
+        return msgspec.msgpack.Ext(code, encode_replies(elements))
+    return msgspec.msgpack.Ext(code, _encode([_pack(element, inner) for element in elements]))
 
 
 def _pack_double(number: Coordinate | PrintedDouble) -> Packed:

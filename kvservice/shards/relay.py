@@ -254,7 +254,8 @@ class Relay:
             session.user if session.forbids is not None or sender.blocks else b"",
             session.address,
             session.protocol,
-            session.is_stale,
+            # The read mode is that of the client's node, whatever the owner's is.
+            self.replica.runner.is_stale if session.is_stale is None else session.is_stale,
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.replica.timers.now(),

@@ -11,7 +11,8 @@ Layout: a sequence of frames, each an 8-byte length and a msgpack array. The seq
     answers     answers to request ids of the slots
     keys        a part of a slot, as in a snapshot (state_machine/snapshot)
 
-Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause.
+Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause. No live
+key or answer is removed before the whole parcel is encoded, so a failure while encoding loses nothing.
 Leaves to the caller: ownership and epochs (commands/internal/shard_moves).
 """
 
@@ -41,6 +42,8 @@ FRAME_BYTES: Final = 32 * 1024
 """A frame of keys ends at this size: a few milliseconds of work, if it is made of small elements."""
 
 Frame = Sequence[Any]
+LiveKeys = list[tuple[Database, int, list[bytes]]]
+"""The live keys of each database and slot that has some."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
@@ -50,7 +53,9 @@ def take_out(context: Context, slots: Sequence[int], *, is_first: bool) -> list[
     """Remove the keys and the answers of some slots from the state; return them as chunks."""
     chunks: list[bytes] = []
     rest = bytearray()
-    for frame in paced(_frames(context, slots, is_first)):
+    places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.values[slot]]
+    live = [(db, slot, keys) for db, slot in places if (keys := _live_keys(db, slot))]
+    for frame in paced(_frames(context, slots, live, is_first)):
         encoded = _encode(frame)
         rest += len(encoded).to_bytes(LENGTH_BYTES, "big")
         rest += encoded
@@ -58,13 +63,16 @@ def take_out(context: Context, slots: Sequence[int], *, is_first: bool) -> list[
             chunks.append(bytes(rest[:CHUNK_BYTES]))
             del rest[:CHUNK_BYTES]
             pause()
-    return [*chunks, bytes(rest)]
+    chunks.append(bytes(rest))
+    context.once.remove_slots(slots)
+    for db, slot, keys in paced(live):
+        for key in each(keys):
+            db.remove(slot, key)
+    return chunks
 
 
-def _frames(context: Context, slots: Sequence[int], is_first: bool) -> Iterator[Frame]:
+def _frames(context: Context, slots: Sequence[int], live: LiveKeys, is_first: bool) -> Iterator[Frame]:
     tables = context.tables
-    places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.values[slot]]
-    live = [(db, slot, keys) for db, slot in places if (keys := _live_keys(db, slot))]
     databases = max([db.index + 1 for db, _slot, _keys in live], default=0)
     yield "head", databases, tables.of(VersionTable).last, is_first
     if is_first:
@@ -72,11 +80,9 @@ def _frames(context: Context, slots: Sequence[int], is_first: bool) -> Iterator[
         yield from (("script", record) for record in tables.of(Scripts).records())
         unplaced = [answer for answer in context.once.answers() if answer.slot == NO_SLOT]
         yield from (("unplaced", some) for some in pieces(unplaced))
-    yield from (("answers", some) for some in pieces(context.once.take_out(slots)))
+    yield from (("answers", some) for some in pieces(context.once.answers_of(slots)))
     for db, slot, keys in live:
         yield from _frames_of_slot(db, slot, keys)
-        for key in each(keys):
-            db.remove(slot, key)
 
 
 def _live_keys(db: Database, slot: int) -> list[bytes]:

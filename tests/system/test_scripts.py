@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
 
 COUNT = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1])"
@@ -140,3 +141,15 @@ def test_a_client_of_any_node_hears_of_a_key_that_its_script_has_read(cluster: C
             writer.set(f"u{number}", 1)
             push = b">2\r\n$10\r\ninvalidate\r\n*1\r\n$2\r\nu%d\r\n" % number
             assert replies.read(len(push)) == push
+
+
+def test_no_depth_of_a_reply_ends_a_node_when_a_follower_forwards_the_script(tmp_path: Path) -> None:
+    nested = "local reply = 1 for _ = 1, ARGV[1] do reply = {map = {a = reply}} end return reply"
+    with ClusterProcesses(tmp_path, 3) as cluster, cluster.followers()[0].connect() as socket:
+        connection = Connection(socket)
+        for count, levels in enumerate((b"200", b"201", b"260", b"330", b"400"), 1):
+            for write in ("", "redis.call('INCR', 'runs') "):
+                [reply] = connection.send([[b"EVAL", (write + nested).encode(), b"0", levels]])
+                assert reply.startswith(b"*2" if levels == b"200" else b"-UNKNOWN the command was executed"), reply[:80]
+            assert connection.send([[b"GET", b"runs"]]) == [b"$1\r\n%d\r\n" % count]
+        assert len(cluster.running()) == 3

@@ -170,22 +170,25 @@ class RequestIdTable:
             heappop(heap)
         return heap[0][2] if heap and heap[0][0] < first.stamp_ms else first.request_id
 
-    def _remove(self, request_id: bytes) -> Answer:
+    def _remove(self, request_id: bytes) -> None:
         answer = self._answers.pop(request_id)
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
         self._late.pop(request_id, None)
         if answer.slot != NO_SLOT:
             del self._by_slot[answer.slot][request_id]
-        return answer
 
-    def take_out(self, slots: Iterable[int]) -> list[Answer]:
-        """Remove and return the answers of some slots."""
-        taken = [self._remove(request_id) for slot in slots for request_id in [*self._by_slot.get(slot, ())]]
+    def answers_of(self, slots: Iterable[int]) -> list[Answer]:
+        """Return the answers of some slots."""
+        return [self._answers[request_id] for slot in slots for request_id in self._by_slot.get(slot, ())]
+
+    def remove_slots(self, slots: Iterable[int]) -> None:
+        """Remove the answers of some slots."""
+        for answer in self.answers_of(slots):
+            self._remove(answer.request_id)
         if len(self._late_heap) > 2 * len(self._late):
             self._late_heap = [each for each in self._late_heap if self._late.get(each[2]) == each[1]]
             heapify(self._late_heap)
-        return taken
 
     def answers(self) -> list[Answer]:
         """Return all answers, in the order of their arrival; they never change."""

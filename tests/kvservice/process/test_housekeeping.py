@@ -162,6 +162,27 @@ def test_nothing_expires_while_something_forbids_it(ticker: Ticker, reason: str)
     assert bench.machine.databases[0].key_count == 1
 
 
+def test_expiry_that_continues_in_a_later_turn_removes_no_key_of_a_paused_entry(ticker: Ticker, monkeypatch) -> None:
+    bench, db = ticker.bench, ticker.bench.machine.databases[0]
+    bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
+    monkeypatch.setattr("kvservice.process.housekeeping.EXPIRE_SECONDS", 0.0)
+    ticker.tick(200)
+    ticker.settle()
+    ticker.tick()
+    left = db.key_count
+    assert 0 < left < 5 * EXPIRE_KEYS
+    bench.machine.is_paused = True
+    monkeypatch.setattr(bench.machine.memory, "refresh_range", lambda: pytest.fail("a slot's dict may be replaced"))
+    bench.turn()
+    ticker.tick()
+    assert db.key_count == left
+    bench.machine.is_paused = False
+    monkeypatch.setattr(bench.machine.memory, "refresh_range", lambda: None)
+    ticker.tick()
+    bench.turn()
+    assert db.key_count == 0
+
+
 def test_nothing_happens_by_itself_while_debug_has_paused_it(ticker: Ticker) -> None:
     bench = ticker.bench
     calls: list[str] = []

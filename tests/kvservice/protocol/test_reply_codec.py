@@ -165,3 +165,28 @@ def test_other_bytes_are_replies_or_are_refused(encoded: bytes) -> None:
 def test_damage_is_named(encoded: bytes) -> None:
     with pytest.raises(RepliesDamaged):
         decode_replies(encoded)
+
+
+@pytest.mark.parametrize(
+    ("wrap", "levels_max"),
+    [
+        (lambda inner: [OK, inner], 400),
+        (lambda inner: {b"a": inner}, 200),
+        (lambda inner: SetReply([inner]), 200),
+        (lambda inner: [MapReply([b"a", inner])], 133),
+    ],
+    ids=["array", "map", "set", "array of a map"],
+)
+def test_a_reply_is_decoded_or_becomes_an_error_however_deep_it_is(wrap, levels_max):
+    reply = OK
+    for levels in range(1, 450):
+        reply = wrap(reply)
+        encoded = encode_replies([1, reply])
+        before, decoded = decode_replies(encoded)
+        assert before == 1
+        if levels <= levels_max:
+            assert type(decoded) is type(reply)
+            assert encode_replies([1, decoded]) == encoded
+        else:
+            assert isinstance(decoded.cause, OutcomeUnknownError)
+            assert "nested too deeply" in decoded.cause.text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -194,6 +195,26 @@ def test_nodes_that_differ_in_expired_keys_and_in_their_order_pack_the_same_parc
         assert shards[0].machine.databases[0].key_count == 0
         parcels_given.append(shards[0].table.outbox)
     assert parcels_given[0] == parcels_given[1]
+
+
+def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
+    shards = Shards()
+    source, target = shards
+    source.say(*EVERY_TYPE)
+    shards.plan({SLOT: 1})
+    source.do("REDAN.ONCE", "id", "INCR", "{a}number")
+    before, frames_of_slot = source.content(), parcels._frames_of_slot
+
+    def fail_in_the_last_database(db, slot, keys):
+        if db.index == 5:
+            raise KeyError(keys[0])
+        return frames_of_slot(db, slot, keys)
+
+    with patch.object(parcels, "_frames_of_slot", fail_in_the_last_database), pytest.raises(KeyError):
+        parcels.take_out(source.machine.context, [SLOT], is_first=True)
+    assert (source.content(), source.machine.once.knows(b"id")) == (before, True)
+    shards.finish()
+    assert (target.content(), target.machine.once.knows(b"id")) == (before, True)
 
 
 def test_a_large_slot_leaves_and_arrives_in_slices(monkeypatch):

@@ -438,6 +438,16 @@ def test_a_stale_read_needs_no_leader_on_the_other_shard(cluster: Cluster) -> No
     assert client("GET b") == [b"1"]
 
 
+@pytest.mark.parametrize(("stale_shard", "replies"), [(0, [b"1"]), (1, [])])
+def test_a_relayed_read_has_the_read_mode_of_the_client_s_node(cluster: Cluster, stale_shard: int, replies) -> None:
+    cluster.client()("SET b 1")
+    node = cluster.by_number[stale_shard]
+    node.replica.runner.is_stale = node.connections._is_stale = True
+    cluster.by_number[1].node.reads_at_once = False
+    cluster.by_number[1].lead(None, 9)
+    assert cluster.client()("GET b") == replies
+
+
 def test_a_full_shard_refuses_only_the_writes_to_its_own_keys(cluster: Cluster) -> None:
     cluster.home.replica.status.maxmemory = 1
     cluster.home.replica.make_room = lambda *_: False

@@ -138,7 +138,7 @@ def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypa
     for step in range(3_000):
         slot, request_id = chance.randrange(8), b"%d" % chance.randrange(40)
         if step % 7 == 0:
-            table.take_out([slot])
+            table.remove_slots([slot])
             expected = [answer for answer in expected if answer.slot != slot]
         elif step % 100 == 1:
             loaded = RequestIdTable()
