@@ -30,21 +30,20 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 SERVERS: Final = 3
 PR_SET_CHILD_SUBREAPER: Final = 36
 POLL_S: Final = 0.005
+EARLY_VARIABLES: Final = ("PYTHON", "LD_", "MALLOC_", "GLIBC_", "OPENSSL_", "LANG", "LC_", "TZ")
+_ENVIRONMENT: Final = dict(os.environ)
 
 
 def _read_at_import(environment: dict[str, str]) -> dict[str, str]:
-    """Return the variables that may affect the interpreter or the imports: all but the settings of a node."""
-    kept = {name: value for name, value in environment.items() if not name.startswith(("REDAN_", "PYTEST_"))}
+    """Return the variables that take effect before a node's entry point runs."""
+    kept = {name: value for name, value in environment.items() if name.startswith(EARLY_VARIABLES)}
     return kept | {"REDAN_COMPILED": environment.get("REDAN_COMPILED", "yes")}
-
-
-_ENVIRONMENT: Final = _read_at_import(dict(os.environ))
 
 
 def can_fork(environment: dict[str, str]) -> bool:
     """Return whether a forked node would behave like a new interpreter with this environment."""
     is_wanted = environment.get("TEST_FORK_NODES") != "no"
-    return is_wanted and sys.platform == "linux" and _read_at_import(environment) == _ENVIRONMENT
+    return is_wanted and sys.platform == "linux" and _read_at_import(environment) == _read_at_import(_ENVIRONMENT)
 
 
 class ForkedNode:
