@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import given, settings, strategies
 
 # Tests start hundreds of nodes. Where the environment forbids byte code, each would compile for seconds.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -27,6 +27,8 @@ settings.load_profile("same-examples")
 
 def pytest_collection_finish() -> None:
     """Keep the many thousand collected tests out of every later garbage collection, and collect less often."""
+    # At its first run, Hypothesis checks that something refers to its generator, and it cannot see frozen objects.
+    given(strategies.none())(lambda _value: None)()
     gc.collect()
     gc.freeze()
     gc.set_threshold(10_000)

@@ -25,6 +25,8 @@ for name, pattern in {LINUX_ONLY!r}.items():
     for attribute in list(filter(re.compile(pattern).fullmatch, vars(module))):
         delattr(module, attribute)
 
+os.process_cpu_count = os.cpu_count  # As the module defines it where there is no sched_getaffinity.
+
 def hide_files(event, arguments):
     if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys")):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])

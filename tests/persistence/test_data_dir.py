@@ -192,7 +192,7 @@ NO_META = "it is no JSON object with format and crc32c"
         (b"{", "Expecting property name enclosed in double quotes"),
         (b"{}", NO_META),
         (b'{"crc32c": 0}', NO_META),
-        (b"[" * 60_000, "maximum recursion depth exceeded"),
+        (b"[" * 60_000, "Stack overflow" if sys.version_info >= (3, 14) else "maximum recursion depth exceeded"),
     ],
 )
 def test_a_meta_that_is_none_is_damage_and_one_line_says_why(content: bytes, reason: str) -> None:

@@ -53,6 +53,10 @@ ssize_t pwritev64v2(int file, const struct iovec *parts, int count, off_t offset
 ssize_t pwritev2(int file, const struct iovec *parts, int count, off_t offset, int flags) {
     return pwritev64v2(file, parts, count, offset, flags);
 }
+/* A Python that was built with an old C library calls this one. */
+ssize_t pwritev64(int file, const struct iovec *parts, int count, off_t offset) {
+    return pwritev64v2(file, parts, count, offset, 0);
+}
 
 int fdatasync(int file) {
     static atomic_int calls;

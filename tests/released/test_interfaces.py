@@ -60,7 +60,7 @@ def settings_shown(example: Path, secrets_in: str, folder: Path) -> list[str]:
             del shown[name]
             continue
         secret = folder / name
-        secret.write_text("a secret that is long enough")
+        secret.write_text("user app on nopass" if "acl_users" in name.lower() else "a secret that is long enough")
         quote = shown[name][1][:1]
         shown[name] = (shown[name][0], f"{quote}{secret}{quote}")
         del shown[name[: -len("_file")]]

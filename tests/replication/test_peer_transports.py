@@ -8,7 +8,7 @@ import random
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -428,8 +428,10 @@ async def test_a_caller_that_speaks_no_http2_is_dropped(tmp_path: Path, tls: Pee
     async with PeerNode("n1", tmp_path / "1", tls=tls, options=QUICK._replace(keepalive_seconds=0.1)) as n1:
         with socket.create_connection(connecting.host_and_port(n1.address), WAIT_SECONDS) as caller:
             caller.sendall(sent)
-            while await asyncio.to_thread(caller.recv, 1000):
-                pass
+            # Closing a socket that has unread input resets the connection.
+            with suppress(ConnectionResetError):
+                while await asyncio.to_thread(caller.recv, 1000):
+                    pass
 
 
 async def test_running_calls_are_bounded(tmp_path: Path) -> None:

@@ -168,7 +168,10 @@ def test_a_follower_far_behind_gets_a_snapshot_and_goes_on(tmp_path: Path) -> No
             assert client.set("large", os.urandom(LARGE_BYTES))
         for _ in range(2):
             client.incr("count")
-            cluster.ctl("snapshot", at=leader)
+            cluster.until_all_applied()
+            # On both, because on a busy machine the other one may have become the leader.
+            for node in cluster.running():
+                cluster.ctl("snapshot", at=node)
         behind.start()
         cluster.until_all_applied()
         behind.wait_for_events("snapshot_received")

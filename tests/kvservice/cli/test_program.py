@@ -198,8 +198,9 @@ def test_the_program_itself_ends_with_the_same_exit_codes() -> None:
 
 
 def test_help_of_serve_names_every_setting() -> None:
-    text = run_program("serve", "--help").stdout
-    assert [setting.flag for setting in SETTINGS.values() if f"{setting.flag} " not in text] == []
+    # From Python 3.13 on, a flag that has an alias is followed by a comma.
+    words = run_program("serve", "--help").stdout.replace(",", " ").split()
+    assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 
 
 def test_a_server_starts_without_the_libraries_of_the_command_line() -> None:

@@ -45,8 +45,8 @@ def test_what_calls_leave_is_collected_some_thousand_at_a_time(running: int) -> 
     for _ in range(100_000):
         calls.append(Call())
         most = max(most, Call.alive)
-    # Each is an object and its dict; those that were running when the young were collected are left for later.
-    assert most <= gc_policy.YOUNG_THRESHOLD + running * (gc_policy.MIDDLE_THRESHOLD + 3)
+    # Python counts allocations only roughly. Calls that were running at a young collection are left for later.
+    assert most <= 1.1 * gc_policy.YOUNG_THRESHOLD + running * (gc_policy.MIDDLE_THRESHOLD + 3)
 
 
 def test_nothing_is_collected_while_a_data_set_is_loaded() -> None:

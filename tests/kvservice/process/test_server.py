@@ -33,7 +33,7 @@ class Clocks:
         self._steady_ms = 500_000
         for module in ("process.server", "dispatch.runner", "dispatch.pauses", "dispatch.leader.maxmemory"):
             monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.wall_ms * 1_000_000)
-        monkeypatch.setattr("kvservice.cluster.group.clock_gettime_ns", lambda _clock: self._steady_ms * 1_000_000)
+        monkeypatch.setattr("kvservice.cluster.group.boot_clock_ms", lambda: self._steady_ms)
 
     def go_on(self, milliseconds: int) -> None:
         """Let time pass."""

@@ -131,7 +131,6 @@ COMMAND GETKEYS lmpop 3 a left
 COMMAND GETKEYS zunion -1 a
 COMMAND GETKEYS zunionstore d 0 a
 COMMAND GETKEYS zinter x a
-COMMAND GETKEYS sort_ro a by w_*
 COMMAND GETKEYS eval x 0
 COMMAND GETKEYSANDFLAGS mset a b c d
 COMMAND LIST NONSENSE
@@ -205,6 +204,11 @@ def caller() -> Caller:
 def test_replies_are_those_of_a_real_server(oracle: Oracle, caller: Caller) -> None:
     # One test for the whole conversation: later lines read what earlier ones set.
     assert [line for line in SAME if not is_same(line, oracle, caller)] == []
+
+
+def test_sort_ro_has_one_key(caller: Caller) -> None:
+    """This is the reply of Redis from 7.0.13 on, which is newer than the pinned server."""
+    assert caller.answer(b"COMMAND GETKEYS sort_ro a by w_*".split()) == [b"a"]
 
 
 def is_same(line: str, oracle: Oracle, caller: Caller) -> bool:
