@@ -79,7 +79,12 @@ test: check-and-core pytest-basic ## Lint, types and the main tests, which need 
 
 .PHONY: check-and-core
 check-and-core: install
-	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage
+	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage .venv/.collected
+
+# The first import of the tests compiles them, which every worker of pytest would otherwise do at the same time.
+.venv/.collected: | install
+	$(BIN)/python -m pytest --collect-only >/dev/null || true
+	@touch $@
 
 .PHONY: pytest-basic
 pytest-basic: install

@@ -65,6 +65,8 @@ def extensions() -> list[Extension]:
 class StopAtFirstError(build_ext):
     """Compiles the modules in parallel. After an error it starts no more, so that the error stays in view."""
 
+    command_name = "build_ext"
+    """The name under which setuptools looks up the options."""
     has_failed = False
 
     def build_extension(self, extension: Extension) -> None:

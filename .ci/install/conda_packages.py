@@ -6,6 +6,7 @@ Guarantees: does nothing if the folder already has these packages. After a failu
 """
 
 import asyncio
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -28,7 +29,13 @@ async def install_packages(folder: Path, wanted: list[str]) -> None:
 
 if __name__ == "__main__":
     folder, *wanted = sys.argv[1:]
+    code = 0
     try:
         asyncio.run(install_packages(Path(folder).resolve(), wanted))
     except Exception as error:  # The errors of rattler have no common base class.
-        sys.exit(f"install: {', '.join(wanted)} cannot be installed from conda-forge: {error}")
+        print(
+            f"install: {', '.join(wanted)} cannot be installed from conda-forge: {error}", file=sys.stderr, flush=True
+        )
+        code = 1
+    # A thread of rattler may still call into Python, which would crash an interpreter that is shutting down.
+    os._exit(code)
