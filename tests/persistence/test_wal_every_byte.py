@@ -38,6 +38,7 @@ def full_log(records: list[WalRecord]) -> tuple[FaultyDisk, Path, bytes]:
     return disk, path, content
 
 
+@pytest.mark.slow
 def test_cut_at_every_byte_the_tail_is_never_damage_and_ends_with_the_last_whole_frame() -> None:
     disk, path, content = full_log(FEW)
     ends = [frame.end for frame in frames_of(disk, path)]

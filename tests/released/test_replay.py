@@ -51,6 +51,7 @@ for index, call in enumerate(log, 1):
 
 
 @pytest.mark.parametrize(("commit", "level"), [("b11048f", 2), ("1d930c6", 3)])
+@pytest.mark.slow
 def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit, level):
     machine = Machine(TABLE, 16, Random)
     entries, log, digests = Entries(machine, level), [], []

@@ -144,9 +144,10 @@ def check_log(node: ClusterNode) -> None:
     ] == []
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("first", ["followers", pytest.param("leader", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("commit", [pytest.param("b11048f", marks=pytest.mark.slow), "1d930c6"])
+@pytest.mark.parametrize("first", ["followers", "leader"])
+@pytest.mark.parametrize("commit", ["b11048f", "1d930c6"])
 def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(
     commit: str, first: str, tmp_path: Path
 ) -> None:

@@ -50,6 +50,7 @@ def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
 @pytest.mark.parametrize(
     "faults", [("members", "transfer", "partition"), ("snapshot", "kill", "pause"), ("wipe", "transfer", "power cut")]
 )
+@pytest.mark.slow
 def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults: tuple[str, ...]) -> None:
     report = simulate(1, 15.0, TRANSACTIONS._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
@@ -96,6 +97,7 @@ def test_who_watches_keys_finds_the_same_changes_at_every_node(faults: tuple[str
 
 
 @pytest.mark.parametrize("faults", [("transfer", "partition", "clock step"), ("kill", "snapshot", "pause")])
+@pytest.mark.slow
 def test_only_the_holder_of_a_lock_writes_by_its_token(faults: tuple[str, ...]) -> None:
     world = World(7, LOCKS._replace(faults=faults))
     world.run(60.0)

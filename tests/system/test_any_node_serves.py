@@ -73,6 +73,7 @@ def test_ten_thousand_commands_of_one_pipeline_are_answered_in_their_order(follo
         assert Connection(peer).send(commands) == replies
 
 
+@pytest.mark.slow
 def test_a_thousand_connections_are_served_each_in_its_order(follower: ClusterNode, cluster: ClusterProcesses) -> None:
     peers = [follower.connect() for _ in range(CONNECTIONS)]
     try:

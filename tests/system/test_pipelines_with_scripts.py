@@ -160,6 +160,7 @@ def test_only_the_script_that_writes_too_much_is_refused(node: ClusterNode) -> N
     assert replies == [*integers(1), refusal, *integers(2), OK, *[b"+QUEUED\r\n"] * 2, refusal, *integers(3, 0)]
 
 
+@pytest.mark.slow
 def test_the_limit_of_scripts_is_not_that_of_a_command_beside_one(node: ClusterNode) -> None:
     # Each argument counts with 100 bytes towards the limit.
     many = [b"RPUSH", b"list", *[b"x"] * 170_000]

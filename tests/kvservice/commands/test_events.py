@@ -142,6 +142,7 @@ def test_no_write_command_changes_a_key_in_silence() -> None:
     assert silent == [], "these calls never change anything"
 
 
+@pytest.mark.slow
 def test_the_compiled_modules_and_python_tell_the_same() -> None:
     said = [
         subprocess.run(

@@ -115,6 +115,7 @@ async def converse(node: LocalServer, number: int, *, plain_share: float, protoc
 
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("plain_share", [1.0, 0.9, 0.3])
+@pytest.mark.slow
 async def test_clients_have_the_replies_of_their_own_commands_in_order(
     node: LocalServer, plain_share: float, protocol: int
 ) -> None:

@@ -19,6 +19,7 @@ KEYS = 200_000
 
 @pytest.mark.timeout(330)  # Without compiled modules, beside other work.
 @pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.slow
 def test_accounting_is_within_15_percent_of_the_growth_of_the_process(workload: str) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "tests.kvservice.keyspace.memory_probe", workload, str(KEYS)],

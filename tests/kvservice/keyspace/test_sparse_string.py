@@ -42,6 +42,7 @@ def test_a_string_of_many_different_pieces_stays_as_it_is():
 
 
 @pytest.mark.parametrize("is_watched", [False, True])
+@pytest.mark.slow
 def test_commands_answer_and_change_the_same(is_watched):
     plain, short = Hearing(""), Hearing("")
     short.machine.overflow.bound_bytes = 0

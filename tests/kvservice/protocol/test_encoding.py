@@ -203,6 +203,7 @@ NESTED = strategies.recursive(
 )
 
 
+@pytest.mark.slow
 @given(strategies.lists(NESTED, min_size=8, max_size=12))
 def test_many_texts_and_arrays_of_them_are_encoded_as_one_by_one(replies: list[Reply]) -> None:
     head = b"*%d\r\n" % len(replies)

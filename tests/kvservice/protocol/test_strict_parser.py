@@ -85,6 +85,7 @@ def test_what_holds_no_command_is_ignored(ignored: bytes) -> None:
     assert walked([ignored + b"PING\r\n" + ignored]) == ([[b"PING"]], None)
 
 
+@pytest.mark.slow
 def test_the_largest_sizes_allowed_are_taken() -> None:
     most = [b"x"] * MULTIBULK_LENGTH_MAX
     assert walked([encode_command(most)]) == ([most], None)
@@ -183,6 +184,7 @@ def test_lengths_that_lie_take_no_memory() -> None:
     ],
     ids=["long argument", "long line", "many arguments", "long header"],
 )
+@pytest.mark.slow
 def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
     """A strict parser that searched again what it has searched would touch each byte thousands of times."""
     strict_parser, buffer = StrictParser(Limits()), CountedBuffer()

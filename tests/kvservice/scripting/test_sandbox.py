@@ -208,6 +208,7 @@ def test_whatever_never_ends_pauses_and_can_be_killed(engine: Engine, source: st
 
 
 @pytest.mark.parametrize("source", TAKE_ALL_MEMORY, ids=itertools.count())
+@pytest.mark.slow
 def test_whatever_takes_all_memory_is_stopped_and_costs_no_other_script(engine: Engine, source: str) -> None:
     reply, following = run(engine, source, "return 2")
     assert is_stopped(reply), reply

@@ -181,6 +181,7 @@ def undo_and_redo(leader, follower, args):
 
 
 @pytest.mark.parametrize("name", sorted(name for name in LOGGED if not name.startswith("redan.")))
+@pytest.mark.slow
 def test_every_write_is_undone_exactly_and_redone_like_its_replay(name):
     leader, follower = Observed(new_machine()), Observed(new_machine())
     entries, spec, successes = Entries(leader.machine, name), LOGGED[name], 0

@@ -80,6 +80,7 @@ def test_mget_answers_null_for_another_type(ours: InProcess) -> None:
 
 
 @QUICK
+@pytest.mark.slow
 @given(conversations(ARGUMENTS, 5, 15))
 def test_an_error_changes_nothing(conversation: list[list[bytes]]) -> None:
     ours = InProcess()
