@@ -32,10 +32,9 @@ DATA: Final[dict[str, Callable[[int], bytes]]] = {
     "hashes with an expiring field": lambda number: encode(
         b"HSETEX", key_of(number), b"EX", b"86400", b"FIELDS", b"1", b"field", value_of(number)
     ),
-    "small streams": lambda number: encode(b"XADD", key_of(number), b"*", b"field", value_of(number)),
 }
 MARK: Final = "collections: "
-WAIT_SECONDS_MAX: Final = 300
+WAIT_SECONDS_MAX: Final = 90
 POLL_SECONDS: Final = 0.1
 
 

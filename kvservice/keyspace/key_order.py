@@ -161,8 +161,10 @@ class KeyOrderBuilder:
     def _distribute(self, bounds: list[bytes], budget_keys: int) -> int:
         keys = self._listed.pop()
         if len(keys) > budget_keys:
-            self._listed.append(untracked(keys[budget_keys:]))
-            del keys[budget_keys:]
+            # From the end, because copying the rest of a large slot in each step would take quadratic time.
+            self._listed.append(keys)
+            keys = keys[-budget_keys:]
+            del self._listed[-1][-budget_keys:]
         partitions = self._partitions
         for key in keys:
             partitions[-1 - bisect_right(bounds, key)].append(key)
