@@ -99,6 +99,8 @@ test-all: ## The same and all other tests, as CI runs them; needs root and every
 pytest-server: server-tools
 pytest-deployment: deployment-tools
 pytest-clients: client-tools
+# Each of these tests keeps several programs or a compiler busy.
+pytest-clients: JOB_WORKERS = $(BASIC_WORKERS)
 pytest-server pytest-deployment pytest-clients:
 	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) --dist worksteal --part=$(@:pytest-%=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
 

@@ -34,6 +34,16 @@ EARLY_VARIABLES: Final = ("PYTHON", "LD_", "MALLOC_", "GLIBC_", "OPENSSL_", "LAN
 _ENVIRONMENT: Final = dict(os.environ)
 
 
+def _network_namespace() -> str | None:
+    """Return the network namespace of this thread, which a process that it starts inherits; None without Linux."""
+    with suppress(OSError):
+        return os.readlink("/proc/thread-self/ns/net")
+    return None
+
+
+_NAMESPACE: Final = _network_namespace()
+
+
 def _read_at_import(environment: dict[str, str]) -> dict[str, str]:
     """Return the variables that take effect before a node's entry point runs."""
     kept = {name: value for name, value in environment.items() if name.startswith(EARLY_VARIABLES)}
@@ -41,9 +51,10 @@ def _read_at_import(environment: dict[str, str]) -> dict[str, str]:
 
 
 def can_fork(environment: dict[str, str]) -> bool:
-    """Return whether a forked node would behave like a new interpreter with this environment."""
-    is_wanted = environment.get("TEST_FORK_NODES") != "no"
-    return is_wanted and sys.platform == "linux" and _read_at_import(environment) == _read_at_import(_ENVIRONMENT)
+    """Return whether a forked node would behave like one that this thread starts with this environment."""
+    if environment.get("TEST_FORK_NODES") == "no" or _NAMESPACE is None:
+        return False
+    return _network_namespace() == _NAMESPACE and _read_at_import(environment) == _read_at_import(_ENVIRONMENT)
 
 
 class ForkedNode:

@@ -106,10 +106,15 @@ def test_commands_and_pipelines_have_the_same_results(client: Client) -> None:
     results = client.pipeline().set("text", "a").increment("text").get("text").execute(raise_errors=False)
     assert isinstance(results.pop(1), RequestError)
     assert results == [True, b"a"]
-    big = client.pipeline()
-    for number in range(11_000):
-        big.increment("sum", number)
-    assert big.execute()[-1] == sum(range(11_000))
+
+
+def test_a_pipeline_may_have_more_commands_than_one_call() -> None:
+    # On a busy machine, a call of 10,000 commands takes longer than the default limit of an attempt.
+    with Client(ADDRESSES, database=1, settings=Settings(timeout=120, attempt_timeout=120)) as client:
+        big = client.pipeline().delete("sum")
+        for number in range(11_000):
+            big.increment("sum", number)
+        assert big.execute()[-1] == sum(range(11_000))
 
 
 def test_status_names_the_leader(client: Client) -> None:

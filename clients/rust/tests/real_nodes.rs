@@ -102,7 +102,9 @@ async fn commands_and_pipelines() {
     assert_eq!(results[2..], [Ok(Value::Bytes("a".into())), Ok(Value::Integer(1))]);
     let stale = client.pipeline().get("none").read_mode(ReadMode::Stale);
     assert_eq!(stale.await, Ok(vec![Value::Null]));
-    let mut sums = client.pipeline();
+    // On a busy machine, a call of 10,000 commands takes longer than the default limit of an attempt.
+    let patient = client.with_timeouts(Duration::from_secs(120), Duration::from_secs(120));
+    let mut sums = patient.pipeline();
     sums.extend((0..11_000).map(|number| Command::new("INCRBY").arg("sum").text(number)));
     assert_eq!(sums.await.unwrap().last(), Some(&Value::Integer((0..11_000).sum())));
     let status = client.status().await.unwrap();

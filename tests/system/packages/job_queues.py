@@ -30,7 +30,7 @@ RETRIES: Final = 20
 ONCE: Final = {"huey", "rq"}
 """Packages that give no job to a second worker while the first one lives."""
 QUEUED_MAX: Final = 20
-"""Jobs that wait for RQ, which begins a process for each."""
+"""Jobs that may wait for a worker. Without a limit, a slow machine builds a backlog that takes minutes to work off."""
 
 client = noted.client_of(HOST, PORT)
 numbers = itertools.count()
@@ -45,6 +45,10 @@ def note(number: int) -> None:
 
 def put(send: Callable[[int], object]) -> None:
     """Put one more job into the queue."""
+    until_s = time.monotonic() + WAIT_S
+    while (waiting := len(taken) - client.hlen(f"done:{PACKAGE}")) > QUEUED_MAX:
+        assert time.monotonic() < until_s, f"{PACKAGE}: {waiting} of {len(taken)} jobs are lost"
+        time.sleep(0.02)
     number = next(numbers)
     try:
         send(number)
@@ -149,8 +153,6 @@ def rq_jobs() -> Iterator[Callable[[int], object]]:
     queue = Queue("jobs", connection=client)
 
     def send(number: int) -> object:
-        while queue.count > QUEUED_MAX:
-            time.sleep(0.01)
         return queue.enqueue("noted.note", HOST, PORT, PACKAGE, number, retry=Retry(RETRIES))
 
     command = [str(Path(sys.executable).with_name("rq")), "worker", "--url", URL, "--quiet", "jobs"]
