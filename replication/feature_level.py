@@ -16,5 +16,5 @@ OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
 NEWEST_LEVEL: Final = 3
 """What this version can read."""
-CORRECTED_LEVEL: Final = 3
+LEVEL_3: Final = 3
 """From this level on, entries are applied with the corrections of level 3."""

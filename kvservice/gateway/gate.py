@@ -20,7 +20,7 @@ from kvservice.node.acl.rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 _front: Final[Any] = load("kvservice.gateway.front")
 _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
@@ -100,7 +100,7 @@ class Gate:
             # for the level from which a compiled SET and its function treat blocked clients alike.
             if self._level != machine.level:
                 self._level = machine.level
-                front.enable_specs(self._level >= self._specs_level, self._level >= CORRECTED_LEVEL)
+                front.enable_specs(self._level >= self._specs_level, self._level >= LEVEL_3)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
             writes, reads, reads_after_writes, served = front.poll(

@@ -27,7 +27,7 @@ from kvservice.rdb.file import FUNCTIONS, head_at, keys_in
 from kvservice.rdb.strings import encoded_string
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 IN_FLIGHT_MAX: Final = 3
 """One batch is being applied, one is being written to disk, and one is on the network."""
@@ -47,7 +47,7 @@ class Loader:
     def __init__(
         self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, holds_deadlines: bool
     ) -> None:
-        self._is_upgraded = target.call("ImportKeys", pb.ImportKeysRequest()).feature_level >= CORRECTED_LEVEL
+        self._is_upgraded = target.call("ImportKeys", pb.ImportKeysRequest()).feature_level >= LEVEL_3
         self._target = target
         self._report = report
         self._replaces = replaces

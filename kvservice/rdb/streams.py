@@ -49,7 +49,7 @@ from kvservice.structures.streams import (
     parts_of_id,
     texts_in,
 )
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = 15, 19, 21, 26, 27
 TYPES: Final = frozenset({STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8})
@@ -179,7 +179,7 @@ class _Reader:
 
     def __init__(self, body: bytes, level: int) -> None:
         self.rdb_type = byte_at(body, 0)
-        self.is_strict = level < CORRECTED_LEVEL
+        self.is_strict = level < LEVEL_3
         """Whether to refuse what the releases before that level refused."""
         self._body = body
         self._at = 1

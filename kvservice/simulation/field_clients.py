@@ -33,7 +33,7 @@ from kvservice.simulation.scripters import COMMANDS, arguments_for
 from kvservice.simulation.timeline import Timeline
 from kvservice.state_machine.machine import Machine
 from kvservice.structures import ExpiringHash
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 if TYPE_CHECKING:
     from replication.core.messages import Entry
@@ -276,7 +276,7 @@ class FieldClient(Client):
     @property
     def _has_commands(self) -> bool:
         """Whether the cluster's feature level is known to allow expiring fields."""
-        return self._server is not None and self._server.cluster_level >= CORRECTED_LEVEL
+        return self._server is not None and self._server.cluster_level >= LEVEL_3
 
     @property
     def _since_us(self) -> int:

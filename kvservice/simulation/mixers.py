@@ -31,7 +31,7 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 Commands = list[list[bytes]]
 Conversation = Generator[Commands, list[Reply], None]
@@ -213,7 +213,7 @@ class Mixer(Client):
     @property
     def _is_corrected(self) -> bool:
         """Whether the cluster's feature level includes the fixes for a second WATCH and for eviction."""
-        return self._server is not None and self._server.cluster_level >= CORRECTED_LEVEL
+        return self._server is not None and self._server.cluster_level >= LEVEL_3
 
     def _receive(self, reply: Reply) -> None:
         self._received.append(reply)

@@ -18,7 +18,7 @@ from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 LONG_ELEMENTS: Final = 10_000
 """A command that processes this many elements counts as long: it takes 2 to 20 ms."""
@@ -78,7 +78,7 @@ class Context:
         """Runs a command on behalf of the command that wraps it: an exception propagates to the wrapper."""
         self.tables = tables = StateTables()
         """Replicated state other than keys."""
-        self.once = RequestIdTable(lambda: clock.stamp_ms if tables.level >= CORRECTED_LEVEL else 0)
+        self.once = RequestIdTable(lambda: clock.stamp_ms if tables.level >= LEVEL_3 else 0)
         """The first reply to each write with a request id, for deduplication; replicated."""
         self.replies = ReplyBudget()
         """How much memory the replies of the commands that run now may still take; not part of the state."""

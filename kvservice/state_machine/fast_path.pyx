@@ -72,7 +72,7 @@ from kvservice.state_machine.spec_table cimport (
     write_digits,
 )
 from kvservice.keyspace.pausing import pause
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 cdef extern from *:
     """

@@ -35,7 +35,7 @@ cdef class Replayer:
         machine = self._machine
         # Of older entries, only the leading SETs of database 0 run here, so that they replay as released. There, SET's
         # function marks its key as ready for blocked clients, and a command may leave another database selected.
-        cdef bint is_corrected = machine.tables.level >= CORRECTED_LEVEL
+        cdef bint is_corrected = machine.tables.level >= LEVEL_3
         self._owned = self._calls.shards.owned
         budget = machine.replies
         left, budget.left = budget.left, -1

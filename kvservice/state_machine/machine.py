@@ -40,7 +40,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """None if the compiled modules are not built."""
@@ -338,7 +338,7 @@ class Machine:
         """Turn an exception from a command's function into its reply, or raise it again if ``mode`` demands that."""
         if mode in (Mode.DELEGATED, WALK) or (mode is NESTED and isinstance(error, TimestampNeeded)):
             raise error
-        if isinstance(error, TooFewDatabases) and spec.is_write and self.tables.level >= CORRECTED_LEVEL:
+        if isinstance(error, TooFewDatabases) and spec.is_write and self.tables.level >= LEVEL_3:
             # Members with more databases apply the write, so this node must not continue without it. Released
             # versions do continue, and their logs may hold a transaction whose database no member has.
             raise error

@@ -17,7 +17,7 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import StateDigests
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 
 class ReadyKeys:
@@ -37,7 +37,7 @@ class ReadyKeys:
         """Whether the running command is that of a blocked client."""
         self.waits = context.tables.of(BlockedClientTable)
         self.waits.on_use = self._attach_to_databases
-        self.waits.is_order_shared = lambda: context.tables.level >= CORRECTED_LEVEL
+        self.waits.is_order_shared = lambda: context.tables.level >= LEVEL_3
 
     def _attach_to_databases(self) -> None:
         waits = self.waits if len(self.waits) else None

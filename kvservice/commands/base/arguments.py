@@ -13,7 +13,7 @@ from typing import Final
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX, STRING_BYTES_MAX, compact
 from kvservice.protocol.table import Args
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
 NOT_POSITIVE: Final = "value is out of range, must be positive"
@@ -57,7 +57,7 @@ def level_of_words(words: str, start: int, stop: int | None = None) -> Callable[
     new_words = frozenset(words.encode().split())
 
     def find_level(args: Args) -> int:
-        return OLDEST_LEVEL if new_words.isdisjoint(map(bytes.upper, args[start:stop])) else CORRECTED_LEVEL
+        return OLDEST_LEVEL if new_words.isdisjoint(map(bytes.upper, args[start:stop])) else LEVEL_3
 
     return find_level
 

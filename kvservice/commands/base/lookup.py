@@ -13,7 +13,7 @@ from kvservice.keyspace.database import Database
 from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, cost_of, text_of
 from kvservice.state_machine.context import Context
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 
 def read_string(ctx: Context, key: bytes) -> StringValue | None:
@@ -86,7 +86,7 @@ def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min
     No change is counted. A caller that changes a bit calls ``count_changes`` and ``signal_modified``.
     """
     db = ctx.db
-    if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < CORRECTED_LEVEL:
+    if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < LEVEL_3:
         return writable(db, key, value, bytes_min, changes=0)
     if db.notifications is not None:
         db.notifications.changing(db, key)

@@ -42,7 +42,7 @@ from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, version_for
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection
-from replication.feature_level import CORRECTED_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 
 FOOTER_BYTES: Final = 10
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
@@ -108,7 +108,7 @@ def _is_newer(version: int) -> bool:
 def body_of_payload(payload: bytes, level: int = NEWEST_LEVEL) -> bytes:
     """Return a payload without its footer. Raise RequestError if the version or the checksum is wrong."""
     version = _version_of(payload)
-    if len(payload) < FOOTER_BYTES or not (version <= REDIS_7_2 or (_is_newer(version) and level >= CORRECTED_LEVEL)):
+    if len(payload) < FOOTER_BYTES or not (version <= REDIS_7_2 or (_is_newer(version) and level >= LEVEL_3)):
         raise RequestError(BAD_CHECKSUM)
     if int(crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
         raise RequestError(BAD_CHECKSUM)
@@ -177,7 +177,7 @@ def level_of(args: Args) -> int:
     """Return the feature level that the payload of a RESTORE needs."""
     kind, version = args[3][:1], _version_of(args[3])
     if _is_newer(version) or (kind and kind[0] in NEWER_TYPES):
-        return CORRECTED_LEVEL
+        return LEVEL_3
     return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
 
 

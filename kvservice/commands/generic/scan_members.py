@@ -25,7 +25,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, Hash, Set, SortedSet
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 Walked = TypeVar("Walked", bound=Collection)
 Placed = TypeVar("Placed", Set, SortedSet)
@@ -49,7 +49,7 @@ def scan_members(
     members = read(ctx, args[1], wanted)
     if members is None:
         return [b"0", []]
-    if (word := _NAMES_ONLY.get(wanted)) and word in _option_words(args) and ctx.tables.level >= CORRECTED_LEVEL:
+    if (word := _NAMES_ONLY.get(wanted)) and word in _option_words(args) and ctx.tables.level >= LEVEL_3:
         args, texts = _without(word, args), _names
     count, pattern, _type_name = options_of(args, 3, has_type=False)
     items = whole(members)
@@ -69,7 +69,7 @@ def scan_members(
 
 def level_of_scan(args: Args) -> int:
     """Return the feature level that the options of HSCAN or ZSCAN need."""
-    return OLDEST_LEVEL if _option_words(args).isdisjoint(_NAMES_ONLY.values()) else CORRECTED_LEVEL
+    return OLDEST_LEVEL if _option_words(args).isdisjoint(_NAMES_ONLY.values()) else LEVEL_3
 
 
 def _option_words(args: Args) -> set[bytes]:

@@ -31,7 +31,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere
 from kvservice.state_machine.context import Context
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 Sortable = List | Set | SortedSet
 
@@ -279,7 +279,7 @@ def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOpt
     for texts in answers:
         elements = [text or b"" for text in texts]
         size_bytes += sum(map(len, elements))
-        if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= CORRECTED_LEVEL:
+        if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= LEVEL_3:
             raise RequestError(f"SORT with GET stores at most {STORED_BYTES_MAX} bytes")
         result.extend(elements)
     return _stored(ctx, options.target, result)

@@ -38,7 +38,7 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable, Wait, is_null
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 PREFIX: Final = b"REDAN.WAIT."
 LOOK: Final = b"REDAN.LOOK."
@@ -197,6 +197,6 @@ def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
         with suppress(WrongType):
             blocking.give_back(context, given.wait.command, given.reply)
     # Before this level, followers ran the rest of the entry in the last wait's database. Such entries replay so.
-    if context.tables.level >= CORRECTED_LEVEL:
+    if context.tables.level >= LEVEL_3:
         context.db = selected
     return OK

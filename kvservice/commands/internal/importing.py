@@ -53,7 +53,7 @@ from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
@@ -154,7 +154,7 @@ def import_keys(ctx: Context, args: Args) -> Reply:
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
     _check_owned(ctx, (key for keys in (strings, others) for _expiry_ms, key, _value in keys))
-    if ctx.tables.level < CORRECTED_LEVEL and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
+    if ctx.tables.level < LEVEL_3 and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
         raise RequestError(BAD_FORMAT)
     storing = _storing(ctx, run)
     for keys, add in ((strings, run.add_string), (others, run.add_other)):
@@ -195,7 +195,7 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
     _check_owned(ctx, [key])
-    if kind in NEWER_TYPES and ctx.tables.level < CORRECTED_LEVEL:
+    if kind in NEWER_TYPES and ctx.tables.level < LEVEL_3:
         raise RequestError(BAD_FORMAT)
     if run.flags & FIRST:
         if not (run.is_live(expiry_ms) and run.admits(key)):

@@ -38,7 +38,7 @@ from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.functions import Library
 from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
@@ -139,7 +139,7 @@ def dump(ctx: Context, _args: Args) -> Reply:
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
     """Forgets all libraries."""
-    if len(args) > 3 and ctx.tables.level >= CORRECTED_LEVEL:
+    if len(args) > 3 and ctx.tables.level >= LEVEL_3:
         raise _too_many_arguments(args)
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
@@ -208,7 +208,7 @@ def load(ctx: Context, args: Args) -> Work:
             return ErrorReply(error), []
         return name, [_kept(source, answer[0])]
 
-    job = Job.LOAD if ctx.tables.level >= CORRECTED_LEVEL else Job.RESTORE
+    job = Job.LOAD if ctx.tables.level >= LEVEL_3 else Job.RESTORE
     return Work(arguments=[source], job=job, settle=settle)
 
 

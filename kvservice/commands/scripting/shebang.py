@@ -11,7 +11,7 @@ from typing import Final
 
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.protocol.strict_parser import split_inline
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 FLAGS: Final = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 _MARK: Final = b"#!"
@@ -65,7 +65,7 @@ def library_name(source: bytes) -> bytes:
 
 def check_level(source: bytes, level: int) -> None:
     """Raise NewerVersionNeeded if an earlier version, which may still become the leader, refuses a valid first line."""
-    if level < CORRECTED_LEVEL and _NEWER_FORM.match(source[: source.find(b"\n") + 1]):
+    if level < LEVEL_3 and _NEWER_FORM.match(source[: source.find(b"\n") + 1]):
         raise NewerVersionNeeded
 
 

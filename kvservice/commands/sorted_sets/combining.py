@@ -25,7 +25,7 @@ from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
-from replication.feature_level import CORRECTED_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 Join = Callable[[float, float], float]
 NO_MEMBERS: Final = SortedSet()
@@ -182,7 +182,7 @@ def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -
             position += 1
         else:
             aggregate = texts[position].upper()
-            counts = aggregate == b"COUNT" and ctx.tables.level >= CORRECTED_LEVEL
+            counts = aggregate == b"COUNT" and ctx.tables.level >= LEVEL_3
             join = JOINS.get(b"SUM" if counts else aggregate)
             if join is None:
                 raise RequestError(SYNTAX_ERROR)
@@ -197,7 +197,7 @@ def _level_of(first: int) -> Callable[[Args], int]:
     def find_level(args: Args) -> int:
         count = compact(args[first])
         options = args[first + 1 + count :] if type(count) is int and count > 0 else ()
-        return CORRECTED_LEVEL if b"COUNT" in map(bytes.upper, options) else OLDEST_LEVEL
+        return LEVEL_3 if b"COUNT" in map(bytes.upper, options) else OLDEST_LEVEL
 
     return find_level
 

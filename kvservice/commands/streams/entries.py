@@ -24,12 +24,12 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
 EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add more items"
-DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), CORRECTED_LEVEL, adds=True)
+DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), LEVEL_3, adds=True)
 
 command = CommandGroup("stream")
 
@@ -176,7 +176,7 @@ def xsetid(ctx: Context, args: Args) -> Reply:
     if added is not None:
         stream.added = added
     stream.deleted_id = deleted_id or stream.deleted_id
-    if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= CORRECTED_LEVEL:
+    if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= LEVEL_3:
         # Redis counts it as a change, but it breaks no WATCH.
         ctx.db.count_changes(1)
     else:

@@ -26,7 +26,7 @@ from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
-from replication.feature_level import CORRECTED_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 
 NEW_IN_GROUP: Final = (
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
@@ -89,7 +89,7 @@ class Reading:
             elif word == b"NOACK":
                 _check_option(word, of_group)
                 self.keeps_pending = False
-            elif word == b"CLAIM" and at < last and level >= CORRECTED_LEVEL:
+            elif word == b"CLAIM" and at < last and level >= LEVEL_3:
                 _check_option(word, of_group)
                 at += 1
                 self.claim_ms = _claim_ms_of(args[at])
@@ -145,7 +145,7 @@ def level_of(args: Args) -> int:
     except RequestError:
         return OLDEST_LEVEL
     is_new = LAST_ENTRY in args[reading.ids_at :] if reading.group is None else reading.claim_ms is not None
-    return CORRECTED_LEVEL if is_new else OLDEST_LEVEL
+    return LEVEL_3 if is_new else OLDEST_LEVEL
 
 
 def keys_after_streams(args: Args) -> Sequence[bytes]:
@@ -199,7 +199,7 @@ def xread(ctx: Context, args: Args) -> Reply:
         stream = read(ctx, key, Stream)
         if text == b">":
             raise RequestError(NEW_IN_GROUP)
-        if text == LAST_ENTRY and level >= CORRECTED_LEVEL:
+        if text == LAST_ENTRY and level >= LEVEL_3:
             if stream is not None and (last_id := stream.entries.last) is not None:
                 with_new.append((key, stream, last_id - 1))
         elif text != LAST:

@@ -42,7 +42,7 @@ from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 NO_END: Final = (
     "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
@@ -116,7 +116,7 @@ def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
     count_lookup(ctx, key)
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
-    if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= CORRECTED_LEVEL):
+    if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= LEVEL_3):
         raise RequestError(NO_END.format(text.decode()))
     return NEW if text == b">" else id_of(text)
 

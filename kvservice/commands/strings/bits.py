@@ -21,7 +21,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
 """The compiled loops over long strings; None without compiled modules."""
@@ -204,7 +204,7 @@ def bitop(ctx: Context, args: Args) -> Reply:
     Shorter strings are padded with zero bytes. The reply is the length of the result.
     """
     operation = args[1].upper()
-    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= CORRECTED_LEVEL
+    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= LEVEL_3
     if not is_newer and operation not in (*OPERATIONS, b"NOT"):
         raise RequestError(SYNTAX_ERROR)
     if operation in OF_FIRST_AND_OTHERS and len(args) < 5:

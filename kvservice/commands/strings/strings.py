@@ -37,7 +37,7 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None without compiled modules."""
@@ -102,7 +102,7 @@ def _store(ctx: Context, key: bytes, text: bytes) -> None:
 def set_with_options(ctx: Context, args: Args) -> Reply:
     """Store a string if its condition holds, with an expiry time, and return the old value if GET was given."""
     key = args[1]
-    options = string_options(args, 3, SET_WORDS if ctx.tables.level >= CORRECTED_LEVEL else RELEASED_SET_WORDS)
+    options = string_options(args, 3, SET_WORDS if ctx.tables.level >= LEVEL_3 else RELEASED_SET_WORDS)
     expiry_ms = options.expiry_time(ctx.clock.now_ms, "set")
     words = options.words
     reply: Reply = OK

@@ -22,7 +22,7 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 TIDY_SECONDS: Final = 1.0
 AWAY_SECONDS: Final = 10.0
@@ -59,7 +59,7 @@ class ClientWatches:
 
     def command(self, session: Session, keys: Args) -> Args:
         """Return the internal command that adds keys to a session's set."""
-        is_more = bool(session.watch) and self._machine.level >= CORRECTED_LEVEL
+        is_more = bool(session.watch) and self._machine.level >= LEVEL_3
         if not session.watch:
             session.watch = self._ids.new_name()
             session.keys_watched = 0

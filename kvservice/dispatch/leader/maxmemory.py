@@ -29,7 +29,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
@@ -167,7 +167,7 @@ class MemoryLimit:
         the conditions under which its key was chosen.
         """
         machine = self._replica.machine
-        if machine.level < CORRECTED_LEVEL:
+        if machine.level < LEVEL_3:
             return [[EVICT if machine.notifications.table.is_needed else b"UNLINK", key] for key in keys]
         among = self._replica.config.maxmemory_policy.partition("-")[0].encode()
         settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest

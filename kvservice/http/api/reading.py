@@ -36,7 +36,7 @@ from kvservice.http.api.values import (
 )
 from kvservice.protocol.reply import Status
 from kvservice.protocol.reply_size import size_of
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -126,7 +126,7 @@ async def _version_of(call: Call, name: bytes) -> int | UnsetType:
 async def _with_ttls(call: Call, name: bytes, fields: list[bytes], entries: list[Entry]) -> list[Entry]:
     """Add the TTLs of fields, if the user may read them. Fields that have gone since the scan are left out."""
     command = (b"HPTTL", name, b"FIELDS", b"%d" % len(fields), *fields)
-    if not fields or call.replica.machine.level < CORRECTED_LEVEL or not call.may(*command):
+    if not fields or call.replica.machine.level < LEVEL_3 or not call.may(*command):
         return entries
     ttls_ms = list_of(await call.run(*command))
     for entry, ttl_ms in zip(entries, ttls_ms, strict=True):

@@ -43,7 +43,7 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 PERCENTILES: Final = "latency-tracking-info-percentiles"
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
@@ -188,7 +188,7 @@ POLLS_MAX: Final = 500
 
 def _check_level(of_cluster: dict[str, str], level: int) -> None:
     """Raise NewerVersionNeeded for a cluster-wide value that an earlier version would fail to apply."""
-    if of_cluster.get("busy-reply-threshold") == "0" and level < CORRECTED_LEVEL:
+    if of_cluster.get("busy-reply-threshold") == "0" and level < LEVEL_3:
         raise NewerVersionNeeded
 
 

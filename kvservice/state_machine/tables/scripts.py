@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import google_crc32c
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 
 PASSING_MAX: Final = 500
 RECENT_MAX: Final = 100
@@ -81,12 +81,12 @@ class Scripts:
         if number is None:
             return digest not in self._scripts
         # Only new scripts cause evictions. Without any, many scripts in use would keep logging each other forever.
-        return number < self._last_new_number and self._last_number - number >= RECENT_MAX and level >= CORRECTED_LEVEL
+        return number < self._last_new_number and self._last_number - number >= RECENT_MAX and level >= LEVEL_3
 
     def keep(self, source: bytes, is_lasting: bool, level: int) -> None:
         """Cache a script as the most recently used one."""
         digest = script_digest(source)
-        known, is_by_use = self._scripts.get(digest), level >= CORRECTED_LEVEL
+        known, is_by_use = self._scripts.get(digest), level >= LEVEL_3
         if known is not None and (known.is_lasting or not (is_lasting or is_by_use)):
             return
         self._drop(digest)
@@ -121,7 +121,7 @@ class Scripts:
         source, is_lasting = record
         if type(source) is not bytes or type(is_lasting) is not bool:
             raise ValueError("a script is a source, and whether it is to stay")
-        self.keep(source, is_lasting, CORRECTED_LEVEL)
+        self.keep(source, is_lasting, LEVEL_3)
 
     def take(self, other: Scripts) -> None:
         """Replace the content with that of another table."""

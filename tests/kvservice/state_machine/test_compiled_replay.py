@@ -10,7 +10,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.machine import Machine, fast_path
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
-from replication.feature_level import CORRECTED_LEVEL, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.state_machine.log_entries import Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
 
@@ -40,7 +40,7 @@ def replayed(observed, stamp_ms, commands):
 
 
 def compare(called, compiled, stamp_ms, commands):
-    if called.machine.level < CORRECTED_LEVEL:
+    if called.machine.level < LEVEL_3:
         # Older entries replay as released, which is not always as their commands run one by one.
         called.machine._replayer = None
         expected = replayed(called, stamp_ms, commands)

@@ -7,7 +7,7 @@ import pytest
 from kvservice.protocol.reply import Reply
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.scripts import PASSING_MAX, RECENT_MAX, script_digest
-from replication.feature_level import CORRECTED_LEVEL
+from replication.feature_level import LEVEL_3
 from tests.kvservice.fake_node import Bench, texts
 
 SOURCE = "return'used'"
@@ -40,7 +40,7 @@ def others(start: int, count: int) -> list[str]:
 
 @pytest.mark.parametrize("use", [f"EVALSHA {DIGEST} 0", f"EVALSHA_RO {DIGEST.upper()} 0", f"EVAL {SOURCE} 0"])
 def test_a_script_in_use_stays_while_others_pass_in_the_same_pipeline(use: str) -> None:
-    bench = bench_at(CORRECTED_LEVEL)
+    bench = bench_at(LEVEL_3)
     lines = [line for start in range(0, 650, 50) for line in (use, *others(start, 50), f"SCRIPT EXISTS {DIGEST}")]
     replies = run(bench, f"EVAL {SOURCE} 0", *lines)
     assert replies[1::52] == [b"used"] * 13
@@ -49,7 +49,7 @@ def test_a_script_in_use_stays_while_others_pass_in_the_same_pipeline(use: str) 
 
 @pytest.mark.parametrize("before", [RECENT_MAX - 1, RECENT_MAX])
 def test_a_script_outlives_as_many_others_behind_its_last_use_as_in_redis_and_then_goes(before: int) -> None:
-    bench = bench_at(CORRECTED_LEVEL)
+    bench = bench_at(LEVEL_3)
     run(bench, f"EVAL {SOURCE} 0", *others(0, before), f"EVALSHA {DIGEST} 0", *others(1000, PASSING_MAX))
     assert run(bench, f"SCRIPT EXISTS {DIGEST}") == [[1]]
     run(bench, *others(2000, RECENT_MAX))
@@ -57,7 +57,7 @@ def test_a_script_outlives_as_many_others_behind_its_last_use_as_in_redis_and_th
 
 
 def test_scripts_in_use_need_no_entries_while_no_new_ones_come() -> None:
-    bench = bench_at(CORRECTED_LEVEL)
+    bench = bench_at(LEVEL_3)
     many = others(0, 3 * RECENT_MAX)
     for _ in range(3):
         run(bench, *many)
@@ -67,13 +67,13 @@ def test_scripts_in_use_need_no_entries_while_no_new_ones_come() -> None:
 
 
 def test_the_use_of_a_script_is_logged_once_for_many_new_ones() -> None:
-    bench = bench_at(CORRECTED_LEVEL)
+    bench = bench_at(LEVEL_3)
     run(bench, f"EVAL {SOURCE} 0", *(line for new in others(0, 250) for line in (new, f"EVALSHA {DIGEST} 0")))
     assert b"".join(bench.payloads()).count(SOURCE.encode()) == 3
 
 
 def test_below_the_new_level_the_oldest_script_goes_as_it_does_on_older_members() -> None:
-    bench = bench_at(CORRECTED_LEVEL - 1)
+    bench = bench_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
     run(bench, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")
     assert b"".join(bench.payloads()).count(SOURCE.encode()) == 1
