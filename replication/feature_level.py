@@ -8,13 +8,16 @@ the first version that can. A cluster uses it only once every member has announc
    identifies forwarded calls in an entry (kvservice/protocol/origins).
 3. Commands and options that came after Redis 7.2, and corrections to what some entries do and return. Entries from
    before this level replay as they did then.
+4. The number of databases as replicated state, pops that are offered to another shard, the scripts in every parcel,
+   and further corrections.
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-NEWEST_LEVEL: Final = 3
+NEWEST_LEVEL: Final = 4
 """What this version can read."""
 LEVEL_3: Final = 3
-"""From this level on, entries are applied with the corrections of level 3."""
+LEVEL_4: Final = 4
+"""An entry is applied with the corrections of a level only if the log had reached that level before it."""

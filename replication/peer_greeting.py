@@ -46,6 +46,8 @@ class Introduction(NamedTuple):
     grpc_tls_address: str = ""
     cluster_address: str = ""
     cluster_tls_address: str = ""
+    databases: int = 0
+    """The peer's ``databases``; 0 from a version below feature level 4."""
 
 
 class NodeIdentity:
@@ -56,6 +58,7 @@ class NodeIdentity:
         "cluster_id",
         "cluster_level",
         "cluster_tls_address",
+        "databases",
         "election_timeout_ms",
         "grpc_address",
         "grpc_tls_address",
@@ -78,6 +81,7 @@ class NodeIdentity:
         grpc_address: str = "",
         read_mode: str = "",
         election_timeout_ms: int = 0,
+        databases: int = 0,
     ) -> None:
         # Addresses are host:port, as others reach this node. Incarnation: see Introduction.
         self.cluster_id = cluster_id
@@ -90,6 +94,7 @@ class NodeIdentity:
         self.cluster_address = self.cluster_tls_address = ""
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
+        self.databases = databases
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
         """Returns the cluster's feature level. Peers that do not support it are refused."""
 
@@ -112,6 +117,7 @@ class NodeIdentity:
             grpc_tls_address=self.grpc_tls_address,
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
+            databases=self.databases,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -148,6 +154,7 @@ class NodeIdentity:
             greeting.grpc_tls_address,
             greeting.cluster_address,
             greeting.cluster_tls_address,
+            greeting.databases,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

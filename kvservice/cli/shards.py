@@ -172,6 +172,17 @@ def stop(
     _carry_out(connection, output, timeout, no_wait, stop={})
 
 
+@app.command(epilog=examples("redan ctl shard serve --endpoint host4:7400"))
+@connects
+def serve(connection: Connection, timeout: Timeout = 10.0) -> None:
+    """Let a shard serve that has started and reaches no other shard. Do this only if it was not replaced."""
+    from redan.shard.v1 import shard_pb2
+
+    client = connection.cluster_client(timeout)
+    attempt(lambda: client.call("ServeShard", shard_pb2.ServeShardRequest()))
+    print("the node serves, and the other nodes of its shard follow within seconds")
+
+
 app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
 
 

@@ -1,7 +1,8 @@
 """Raises the cluster's feature level once all members support a newer one (replication/feature_level).
 
 The leader raises the level with a log entry, once every other member, voter or learner, has announced support in its
-greeting. A member's announcement stays valid until its next one, even while the member is down.
+greeting. A member's announcement stays valid until its next one, even while the member is down. From level 4 on,
+the leader keeps the cluster's number of databases at the fewest that a member has, in the same way.
 
 A starting node waits before it serves (``settle``), so that a client's first command already finds the newest level:
 
@@ -16,15 +17,17 @@ Leaves to the caller: calling ``check`` after a greeting, a leader change or a m
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
-from kvservice.commands.internal.feature_level import raising
+from kvservice.commands.internal.feature_level import DATABASES, raising
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from kvservice.state_machine.tables.databases import DatabaseCount
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 from replication.node import Node
 
 SETTLE_SECONDS: Final = 5.0
@@ -37,25 +40,44 @@ log = Log("cluster")
 class Levels:
     """Watches the feature level on one node, and raises it if the node is the leader."""
 
-    def __init__(self, replica: Replica, announced_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
-        # announced_by: the level that a peer last announced; 0 if it has not greeted since this node started. own: the
-        # newest level that this node supports.
+    def __init__(
+        self,
+        replica: Replica,
+        announced_by: Callable[[str], int],
+        databases_of: Callable[[str], int],
+        own: int = NEWEST_LEVEL,
+    ) -> None:
+        # announced_by, databases_of: the level and the databases that a peer last announced; 0 if it has not greeted
+        # since this node started. own: the newest level that this node supports.
         self._replica = replica
         self._announced_by = announced_by
+        self._databases_of = databases_of
+        self._count = replica.machine.tables.of(DatabaseCount)
         self._own = own
         self._is_asked = False
         self._seen = OLDEST_LEVEL
 
     def check(self, node: Node) -> None:
-        """Raise the level, if this node is the leader and every member supports a higher one."""
+        """On the leader, raise the level and change the number of databases as far as all members allow."""
         reached = self._replica.machine.tables.level
         if reached != self._seen:
             self._seen = reached
             log.info(Event.FEATURE_LEVEL_REACHED, feature_level=reached)
-        readable = min([self._own, *map(self._announced_by, node.raft.peers)])
-        if node.is_leader and not self._is_asked and readable > reached:
+        if node.is_leader and not self._is_asked and (commands := self._changes(node.raft.peers)):
             self._is_asked = True
-            self._replica.client.ask(0, [raising(readable)], self._answered)
+            self._replica.client.ask(0, commands, self._answered)
+
+    def _changes(self, peers: Collection[str]) -> list[Args]:
+        """Return the commands that bring the level and the number of databases up to date."""
+        machine = self._replica.machine
+        readable = min([self._own, *map(self._announced_by, peers)])
+        commands = [raising(readable)] if readable > machine.tables.level else []
+        if max(readable, machine.tables.level) >= LEVEL_4:
+            # A member that has not greeted may have just as many as the cluster uses now.
+            counts = [self._databases_of(peer) or machine.context.database_count for peer in peers]
+            if (fewest := min([len(machine.databases), *counts])) != self._count.value:
+                commands.append([DATABASES, b"%d" % fewest])
+        return commands
 
     def _answered(self, _replies: list[Reply]) -> None:
         # If the entry was refused, the next check proposes it again.
@@ -69,5 +91,9 @@ class Levels:
             levels = list(map(self._announced_by, node.raft.peers))
             if levels and (scheduler.now() >= until or any(0 < level < self._own for level in levels)):
                 return
+            await scheduler.sleep(POLL_SECONDS)
+        # The first command of a sole member must already find the databases that it was started with.
+        while not node.raft.peers and not node.is_stopped and self._changes(()) and scheduler.now() < until:
+            self.check(node)
             await scheduler.sleep(POLL_SECONDS)
         self.check(node)

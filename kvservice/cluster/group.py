@@ -129,7 +129,7 @@ class RaftGroup:
             other_refusal=lambda: self._removal.refusal or self.shard_refusal(),
             crash_point=crash_point,
         )
-        self._levels = Levels(replica, self._level_announced_by)
+        self._levels = Levels(replica, self._level_announced_by, self._databases_announced_by)
         peers.identity.cluster_level = lambda: replica.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
 
@@ -309,6 +309,10 @@ class RaftGroup:
     def _level_announced_by(self, peer: str) -> int:
         introduction = self._peers.peers.introductions.get(peer)
         return introduction.feature_level if introduction is not None else 0
+
+    def _databases_announced_by(self, peer: str) -> int:
+        introduction = self._peers.peers.introductions.get(peer)
+        return introduction.databases if introduction is not None else 0
 
     def _exchange_digests(self) -> None:
         """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""

@@ -107,7 +107,11 @@ class PeerPlane:
         options = PeerOptions(snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second)
         tls = peer_tls(config)
         self.identity = NodeIdentity(
-            config.name, incarnation, read_mode=config.read_mode, election_timeout_ms=config.election_timeout_ms
+            config.name,
+            incarnation,
+            read_mode=config.read_mode,
+            election_timeout_ms=config.election_timeout_ms,
+            databases=config.databases,
         )
         secret = cluster_secret(config)
         aliases = Aliases(config.peer_domain, config.peer_alias_domain) if config.peer_alias_domain else None

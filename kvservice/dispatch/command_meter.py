@@ -20,7 +20,8 @@ from kvservice.state_machine.machine import Machine
 
 ONE_BY_ONE_BELOW_US: Final = 1000
 """Below this slow log threshold every command is timed alone. Otherwise quick commands are timed together."""
-NEVER_US: Final = 1 << 60
+NEVER_US: Final = 1 << 50
+"""Compiled code keeps this time in nanoseconds, in 64 bits."""
 
 
 class CommandMeter:
@@ -36,7 +37,7 @@ class CommandMeter:
         self._slow_us = slow_us if slow_us >= 0 else NEVER_US
         self.logs_all = slow_us == 0
         self.times_each = self._slow_us < ONE_BY_ONE_BELOW_US
-        self.watched_ns = min(self._slow_us, latency_ms * 1000 or NEVER_US) * 1000
+        self.watched_ns = min(self._slow_us, latency_ms * 1000 or NEVER_US, NEVER_US) * 1000
 
     def record(self, specs: Specs, commands: list[Args], count: int, timing: Timing) -> None:
         """Record that the first ``count`` of the commands have just run; hot."""

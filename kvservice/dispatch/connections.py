@@ -32,10 +32,10 @@ from kvservice.dispatch.scripts.flags import may_write
 from kvservice.errors import RedanError
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec, are_alike
+from kvservice.protocol.table import NEWEST_OPTIONS_LEVEL, Args, CommandSpec, are_alike
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.protocol.transaction import Transaction
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import OLDEST_LEVEL
 
 
 class SessionRouting(Protocol):
@@ -207,7 +207,7 @@ class Connections:
     def _has_too_new_options(self, find_level: Callable[[Args], int], commands: list[Args]) -> bool:
         """Return whether a command may need a higher feature level than the cluster has."""
         level = self._machine.level
-        return level < NEWEST_LEVEL and (not are_alike(commands) or max(map(find_level, commands)) > level)
+        return level < NEWEST_OPTIONS_LEVEL and (not are_alike(commands) or max(map(find_level, commands)) > level)
 
     def _may_be_too_long(self, commands: list[Args]) -> bool:
         """Return whether a key or a command might exceed its limit. The commands have equally many arguments."""

@@ -21,12 +21,12 @@ def refusal_on_plain_port(table: CommandTable, session: Session, spec: CommandSp
     if spec.name in ("subscribe", "psubscribe") and any(channel.startswith(EVENTS) for channel in args[1:]):
         return NotWithShards(f"with shards, keyspace notifications cover only one of them; {ADVICE}")
     if session.transaction is not None:
-        return _refusal_in_transaction(spec)
+        return refusal_in_transaction(spec)
     if spec.take_apart is not None and spec.group != "transactions":
         # A Txn, or any command with a request id, which may be a Txn.
         if spec.inside is None:
             return refusal_on_plain_port(table, session, table.spec_for(args[2:]), args[2:])
-        return next(filter(None, [_refusal_in_transaction(table.spec_for(each)) for each in spec.inside(args)]), None)
+        return next(filter(None, [refusal_in_transaction(table.spec_for(each)) for each in spec.inside(args)]), None)
     return None
 
 
@@ -36,7 +36,8 @@ def _is_opt_in(tracking: Args) -> bool:
     return b"OPTIN" in options and b"BCAST" not in options
 
 
-def _refusal_in_transaction(spec: CommandSpec) -> NotWithShards | None:
+def refusal_in_transaction(spec: CommandSpec) -> NotWithShards | None:
+    """Return why a transaction of a relayed session may not contain a command, or None."""
     if spec.name in OF_ALL_KEYS or (spec.is_write and spec.name.startswith(("script|", "function|"))):
         name = spec.name.replace("|", " ").upper()
         return NotWithShards(f"with shards, {name} needs all of them, and a transaction runs on one; send it by itself")

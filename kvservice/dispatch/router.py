@@ -97,8 +97,6 @@ class Router:
         """The lane of writes and of all forwarded calls. That of reads is one higher, that of scripts its negative."""
         self._open: Batch | None = None
         """The batch of writes that is not proposed yet."""
-        self._last = Batch()
-        """The batch proposed or opened last."""
         self._reads: Batch | None = None
         """The batch of reads whose round has not started."""
         self._in_round: Batch | None = None
@@ -246,14 +244,15 @@ class Router:
         """Return the batch for reads whose session has pending writes.
 
         The commit of an entry proves that this node was the leader when it proposed the entry, and nothing about later
-        times. So a read needs an entry that is proposed after the read arrived, unless no other node can be the leader.
+        times. And a read in an entry judges expiry by the entry's timestamp. For both reasons, a read needs an entry
+        that is proposed after the read arrived.
         """
-        return self._last if self.node.reads_at_once else self.open_batch()
+        return self.open_batch()
 
     def open_batch(self) -> Batch:
         """Return the open batch. One that is opened here is proposed even if no write joins it."""
         if self._open is None:
-            self._open = self._last = Batch(self.acl_revision())
+            self._open = Batch(self.acl_revision())
             self.schedule()
         return self._open
 

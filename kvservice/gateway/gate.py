@@ -20,7 +20,7 @@ from kvservice.node.acl.rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 _front: Final[Any] = load("kvservice.gateway.front")
 _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
@@ -48,6 +48,8 @@ class Gate:
 
         Changing a user's rules creates a new User, so entries never go stale.
         """
+        self.poll_ns_max = POLL_NS_MAX
+        """The simulator sets its own, because no run may depend on a real clock."""
         self._is_poll_due = False
         self._started_ns = 0
         groups, machine = replica.runner.groups, replica.machine
@@ -55,7 +57,6 @@ class Gate:
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
         names = [spec.name.upper().encode() for spec in groups.specs]
         self._front.set_specs(self._specs, names, replica.blocked.begin_pop, connections.node_commands.adopt_pop)
-        self._specs_level = max(spec.level for spec in groups.specs)
         self._level = 0
         """The feature level for which the front is set up."""
         loop.add_reader(self._front.fileno(), self._poll)
@@ -92,15 +93,16 @@ class Gate:
         served = 1
         self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
-        while served and self._started_ns - begun_ns < POLL_NS_MAX:
+        while served and self._started_ns - begun_ns < self.poll_ns_max:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()
             front.answers_pings = at_once or not connections.checks_each_command
-            # Spec-table commands are batched only once every member can apply all of them. Transactions also wait
+            # A command of the spec table is batched only once every member can apply it. Transactions also wait
             # for the level from which a compiled SET and its function treat blocked clients alike.
             if self._level != machine.level:
                 self._level = machine.level
-                front.enable_specs(self._level >= self._specs_level, self._level >= LEVEL_3)
+                self._specs.enable(self._level)
+                front.enable_specs(self._level > OLDEST_LEVEL, self._level >= LEVEL_3)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
             writes, reads, reads_after_writes, served = front.poll(

@@ -104,7 +104,7 @@ class Backend:
         read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED,
     ) -> Reply:
         """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
-        check_database(database, self.config)
+        check_database(database, self.replica.machine)
         with self.session(context, read_mode) as session:
             session.select(database)
             [reply] = await session.run([args])

@@ -169,7 +169,7 @@ class ChangeFeedService:
 
     def _scope_of(self, request: kv_pb2.WatchRequest) -> Scope:
         config = self._backend.config
-        database = check_database(request.database, config)
+        database = check_database(request.database, self._backend.replica.machine)
         match request.WhichOneof("keys"):
             case "key":
                 key = check_key(request.key, "key", config)

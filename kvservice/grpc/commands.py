@@ -20,6 +20,7 @@ from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, NullArray, Reply
 from kvservice.protocol.table import NAME_OF, Args, CommandTable, unknown_command
 from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
 
 Choice = TypeVar("Choice", bound=int)
@@ -94,10 +95,11 @@ def refusals(
     return refused
 
 
-def check_database(database: int, config: Config) -> int:
-    """Return ``database``, or raise InvalidField if it does not exist."""
-    if database >= config.databases:
-        raise InvalidField("database", f"{database} is out of range, allowed are 0..{config.databases - 1}")
+def check_database(database: int, machine: Machine, field: str = "database") -> int:
+    """Return ``database``, or raise InvalidField if it does not exist on every member."""
+    if not machine.context.may_select(database):
+        count = min(machine.context.database_count, len(machine.databases))
+        raise InvalidField(field, f"{database} is out of range, allowed are 0..{count - 1}")
     return database
 
 

@@ -77,7 +77,7 @@ class KeyValueService:
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
         with self._backend.session(context, request.read_mode) as session:
-            session.select(check_database(request.database, self._config))
+            session.select(check_database(request.database, self._backend.replica.machine))
             if has_content:
                 found = await read_with_version(session, self._backend.replica.table, request.key)
             else:

@@ -112,7 +112,7 @@ class MigrationService:
         for command in request.commands:
             database, args = command.database, command.args[:]
             try:
-                check_database(database, self._backend.config)
+                check_database(database, self._backend.replica.machine)
                 specs.add(self._spec_for(args))
             except RequestError as error:
                 failed.append((database, args, error.text))

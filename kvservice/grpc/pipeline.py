@@ -121,7 +121,7 @@ class Pipeline:
         """Check a batch and submit it."""
         request, commands, request_ids = _read_batch(raw)
         config = self._backend.config
-        database = check_database(request.database, config)
+        database = check_database(request.database, self._backend.replica.machine)
         _check_count(len(commands))
         size_bytes = len(raw)
         self._gate.take(size_bytes)

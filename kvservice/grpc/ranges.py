@@ -32,7 +32,6 @@ from kvservice.grpc.commands import check_database, check_key, check_range, inte
 from kvservice.grpc.page_tokens import new_token, place_in
 from kvservice.grpc.scan import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX
 from kvservice.grpc.status import InvalidField
-from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
 
 RENEWED_MS: Final = 600_000
@@ -69,7 +68,7 @@ class RangeCalls:
         """Return a page of keys."""
         if request.limit > PAGE_SIZE_MAX:
             raise InvalidField("limit", f"is {request.limit}, allowed are 0..{PAGE_SIZE_MAX}")
-        listing = _listing_of(request, self._backend.config)._replace(reverse=request.reverse)
+        listing = _listing_of(request, self._backend)._replace(reverse=request.reverse)
         left = listing
         if request.page_token:
             left = listing.behind(place_in(self._backend, request.page_token, listing.asked))
@@ -96,7 +95,7 @@ class RangeCalls:
             raise InvalidField("limit", f"is {request.limit}, allowed are 0..{DELETED_MAX}")
         if request.WhichOneof("keys") is None:
             raise InvalidField("keys", "one of prefix and range is required")
-        listing = _listing_of(request, self._backend.config)
+        listing = _listing_of(request, self._backend)
         await self._put_in_order(context, listing)
         args = [DELETE_RANGE, listing.first, listing.end or b"", b"%d" % request.limit]
         deleted = integer_of(await self._backend.once(context, request, args))
@@ -113,9 +112,9 @@ class RangeCalls:
             succeeded(await self._backend.one(context, listing.database, args))
 
 
-def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, config: Config) -> Listing:
+def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, backend: Backend) -> Listing:
     """Return the key range of a request; all keys if it names none. Raise InvalidField."""
-    database = check_database(request.database, config)
+    database, config = check_database(request.database, backend.replica.machine), backend.config
     if request.WhichOneof("keys") == "range":
         return Listing(database, *check_range(request.range, config))
     prefix = check_key(request.prefix, "prefix", config)

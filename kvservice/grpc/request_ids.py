@@ -32,5 +32,6 @@ def once(table: CommandTable, command: Args, request_id: str, field: str = "requ
         return command
     if not (spec.is_write and spec.is_data):
         return command
-    may_wait = spec.blocking is not None and spec.blocking.may_wait(command)
-    return (blocked_request_ids.wrapped if may_wait else wrapped)(encoded, spec, command)
+    if spec.blocking is not None and spec.blocking.may_wait(command):
+        return blocked_request_ids.wrapped(encoded, spec, command)
+    return wrapped(table, encoded, command)

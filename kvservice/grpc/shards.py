@@ -53,6 +53,7 @@ def shard_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
         "ListShards": guarded(backend.replica, "ListShards", service.list_shards),
         "PrepareShards": service.prepare_shards,
         "PlanShards": service.plan_shards,
+        "ServeShard": service.serve_shard,
     }
     return {name: partial(unary, gate, call=call) for name, call in calls.items()}
 
@@ -137,6 +138,12 @@ class ShardService:
             response.goal_version = cast("int", version)
         return response
 
+    async def serve_shard(self, _request: pb.ServeShardRequest, context: CallContext) -> pb.ServeShardResponse:
+        """End the wait of a shard that reaches no other one."""
+        self._authorize(context)
+        self._node.confirm_shard()
+        return pb.ServeShardResponse()
+
     def _authorize(self, context: CallContext) -> None:
         with self._backend.session(context) as session:
             if session.forbids is not None:
@@ -156,7 +163,8 @@ class ShardService:
 
     async def _reach_new_shards(self, plan: Plan, goal: Goal) -> None:
         """Raise PlanRefused if a goal adds a shard that does not serve. Until it did, no plan at all could end."""
-        new = [it.number for it in plan.shards if it.number in goal.active and it.state is ShardState.REGISTERED]
+        new = [it.number for it in plan.shards if it.number in goal.active and not it.may_own]
+        self._node.shard_map.probe(new)
         for _ in range(int(REACH_SECONDS / POLL_SECONDS)):
             if not (new := [number for number in new if not self._node.shard_map.is_reachable(number)]):
                 return

@@ -56,6 +56,7 @@ KINDS: Final = {
     "member_not_ready": Kind(60, "a-node-is-not-ready", "A member responds, but is not ready for clients."),
     "learner_waiting": Kind(30, "a-learner-has-no-vote", "A learner has caught up, but is not a voter."),
     "diverged": Kind(0, "divergence", "A member's data differs from the other members'."),
+    "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
@@ -210,6 +211,10 @@ def _no_majority(facts: Facts) -> Alarm:
 def _of_service(facts: Facts) -> Iterator[Alarm]:
     if facts.leader is not None and (slow := slowness_of(facts)) is not None:
         yield _alarm("slow", "", f"Slow: {slow.symptom}", f"{slow.cause}. {slow.advice}", *slow.commands)
+    defect_s = max([report.write_defect_s for report in (facts.own, *facts.reports.values())])
+    if defect_s and facts.now_s - defect_s < DAY_SECONDS:
+        text = "It may be partly applied. The command_defect message in the log names the command. Check its keys."
+        yield replace(_alarm("write_defect", "", "A write has hit a bug", text), since=defect_s)
     if (memory := _of_memory(facts)) is not None:
         yield memory
     if facts.backup_s is not None and (age_s := facts.now_s - facts.backup_s) >= BACKUP_SECONDS:

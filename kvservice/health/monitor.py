@@ -79,6 +79,7 @@ class Vitals:
         self._is_peer_up = peers.liveness.is_up
         self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         node.members_settings = self._roster.settings
+        node.has_serving_member = self._roster.has_serving_member
         self.repairs: Callable[[], Repairs | None] = lambda: None
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)

@@ -38,6 +38,10 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """If the node has diverged and stopped serving: why it cannot repair itself."""
     disk: DiskSpace | None = None
     snapshot_failed: bool = False
+    write_defect_s: int = 0
+    """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""
+    is_unconfirmed: bool = False
+    """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0
     memory_bytes_max: int = 0
     policy: str = ""

@@ -97,6 +97,8 @@ class Reporter:
             repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
             disk=self._disk,
             snapshot_failed=not node.snapshots.last_ok,
+            write_defect_s=node.machine.context.write_defect_ms // 1000,
+            is_unconfirmed=not node.is_shard_confirmed(),
             memory_bytes=node.machine.memory.used_bytes,
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,

@@ -82,6 +82,11 @@ class Roster:
         reports = [known.report for known in self._known.values()]
         return [(report.fsync, report.databases) for report in reports if report is not None and report.databases]
 
+    def has_serving_member(self) -> bool:
+        """Return whether the last report of a member says that it serves its shard."""
+        reports = [known.report for known in self._known.values()]
+        return any(report is not None and not report.not_ready and not report.is_unconfirmed for report in reports)
+
     def last_report(self, name: str) -> Report | None:
         """Return a member's last report, however old."""
         return self._known[name].report

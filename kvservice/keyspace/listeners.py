@@ -6,7 +6,7 @@ Leaves to the caller: detaching a listener that is no longer needed (state_machi
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from kvservice.protocol.name_indexes import PrefixIndex
 
@@ -131,3 +131,14 @@ class KeyEventListener(Protocol[Db]):
 
     def emptied(self, db: Db) -> None:
         """Handle a flush, after the keys were dropped."""
+
+
+class _NoChanges:
+    """Takes the place of the saver while an entry is paused."""
+
+    def save_before(self, slot: int) -> None:
+        """Fail before anything has changed: the paused command may have listed the keys, and relies on that list."""
+        raise AssertionError(f"slot {slot} is changed while an entry is paused")
+
+
+NO_CHANGES: Final[SlotSaver] = _NoChanges()

@@ -27,7 +27,7 @@ from kvservice.migration.loader import Loader, release_deadlines
 from kvservice.migration.rdb_reader import Library
 from kvservice.migration.replica import Replica
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
-from kvservice.migration.slot_checks import check_slots
+from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import Source
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
@@ -61,7 +61,12 @@ class Importer:
             layout = self._check_cluster(replays=replays)
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
                 with self.display.bar("checking the slots", size_bytes) as advance:
-                    check_slots(sources, advance, replays=replays)
+                    slots = check_slots(sources, advance, replays=replays)
+                if len(sources) > 1 and (gap := missing_range(slots)):
+                    self.display.say(
+                        f"warning: no file has a key in the slots {gap[0]} to {gap[-1]}; if these are the files of a "
+                        "Redis Cluster, the file of a primary is missing"
+                    )
             # A replay begins with an empty cluster, so all that it can replace is the library of an earlier file.
             loading = self._loading(layout, replays=replays, replaces=self.replaces or (replays and len(sources) > 1))
             with loading as loader, self.display.bar("importing", size_bytes) as advance:

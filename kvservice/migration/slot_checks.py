@@ -12,10 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
+from itertools import pairwise
 from typing import Final
 
 from kvservice.errors import CrossSlot, NotWithShards, RequestError
-from kvservice.keyspace.slots import NO_SLOT, slot_of
+from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.rdb_reader import Keys, Piece, shown
@@ -26,14 +27,17 @@ from kvservice.state_machine.slot_check import slot_of_command
 
 OF_WHOLE_SLOTS: Final = frozenset({b"SFLUSH", b"TRIMSLOTS"})
 """Commands of Redis 8 that Redan lacks, and whose first argument is not a key."""
+GAP_SLOTS_MIN: Final = 256
+GAP_PROBABILITY_MAX: Final = 1e-9
+"""A range counts as missing if keys that hash evenly would all miss it with less than this probability."""
 SAVE_INSTEAD: Final = (
     "run SAVE on each primary, and import the dump.rdb files instead (for a server that has stopped, first start one "
     "on its directory with `appendonly yes`)"
 )
 
 
-def check_slots(sources: Sequence[Files], advance: Callable[[int], None], *, replays: bool) -> None:
-    """Read the files. Raise MigrationError if two share a slot, or if a command is not within one slot."""
+def check_slots(sources: Sequence[Files], advance: Callable[[int], None], *, replays: bool) -> list[int]:
+    """Return the slots in use, sorted. Raise MigrationError if two files share one, or a command is not within one."""
     first_with: dict[int, Files] = {}
     for files in sources:
         for slot in _slots_in(files, advance):
@@ -44,6 +48,14 @@ def check_slots(sources: Sequence[Files], advance: Callable[[int], None], *, rep
                     "keys or old values. Leave out the files of replicas, and let a resharding finish before you save. "
                     + (advice or "To merge the files of unrelated servers, import them one at a time")
                 )
+    return sorted(first_with)
+
+
+def missing_range(slots: Sequence[int]) -> range | None:
+    """Return the longest range of unused slots, if it is so long that the file of its primary must be missing."""
+    gap = max((range(low + 1, high) for low, high in pairwise([-1, *slots, SLOTS])), key=len)
+    probability = len(slots) * (1 - len(gap) / SLOTS) ** len(slots)
+    return gap if slots and len(gap) >= GAP_SLOTS_MIN and probability < GAP_PROBABILITY_MAX else None
 
 
 def _slots_in(files: Files, advance: Callable[[int], None]) -> Iterator[int]:

@@ -11,7 +11,7 @@ applied, and so must not submit commands at once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import groupby
 from typing import NamedTuple
 
@@ -85,6 +85,8 @@ class ShardMap:
         self.waiting = ""
         """The ``waiting`` of this shard's report."""
         self.outbox_seconds = 0.0
+        self.probe: Callable[[Collection[int]], None] = lambda _numbers: None
+        """Opens links to some shards for a while, even if they are retired (shards/links)."""
         self._claims: dict[int, list[Claim]] = {}
         self._reachable: set[int] = set()
         table.on_change.append(self._table_changed)

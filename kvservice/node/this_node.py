@@ -83,6 +83,11 @@ class ThisNode:
         """Returns how many keys this node's clients are blocked on, and how many of those must go on existing."""
         self.members_settings: Callable[[], list[tuple[str, int]]] = list
         """Returns the ``fsync`` and ``databases`` that the other members have last reported."""
+        self.has_serving_member: Callable[[], bool] = lambda: False
+        """Returns whether another member has reported, since this node started, that it serves its shard."""
+        self.is_shard_confirmed: Callable[[], bool] = lambda: True
+        self.confirm_shard: Callable[[], None] = lambda: None
+        """These two read and set whether the node knows that its shard was not replaced (shards/fencing)."""
         self.save: Callable[[], Pending] = Pending
         """Starts a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
         self.reload: Callable[[], Pending] = Pending

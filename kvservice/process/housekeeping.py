@@ -4,8 +4,7 @@ After SETTLED_TICKS without work a node goes idle: it ticks once per REST_SECOND
 next command wakes it before that command runs, so the node ticks at the normal rate afterwards. On a follower,
 replicated entries wake it only at the next tick, so their keys may be removed that much later after they expire.
 
-Guarantees: each tick does bounded work. No command but DBSIZE can observe when expired keys are removed. Rates have
-settled before the node goes idle.
+Guarantees: each tick does bounded work. Rates have settled before the node goes idle.
 Leaves to the caller: nothing; it runs from ``start`` until ``stop``.
 Reference: Redis ``serverCron`` and its hz of 10.
 """
@@ -14,12 +13,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from time import perf_counter_ns, time
+from time import time
 from typing import Final
 
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.gateway.listener import Listener
-from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.observability.logs import Event, Log
@@ -40,12 +39,6 @@ CLOCK_STEP_SECONDS: Final = 0.25
 """A larger change of the wall clock within one tick is a step and not drift."""
 IDLE_SECONDS: Final = 0.95
 """Interval of the check for idle connections: about once a second, even on an idle node."""
-EXPIRE_KEYS: Final = 200
-"""Maximum keys removed between two reads of the clock: about 0.2 ms, unless their values are large."""
-EXPIRE_SLICE_NS: Final = 500_000
-"""If a slice takes longer than this, the following slices remove fewer keys."""
-EXPIRE_SECONDS: Final = 0.002
-"""Time for removal in one turn; more follows in the next turns of the loop until all is done."""
 
 
 class Housekeeping:
@@ -60,8 +53,7 @@ class Housekeeping:
         self._due_s = 0.0
         self._idle_due_s = 0.0
         """When to look for idle connections."""
-        self._expire_keys = EXPIRE_KEYS
-        """Keys to remove per slice, adapted to the duration of the last slice."""
+        self.upkeep = KeyUpkeep(connections.replica)
         self._work_seen = (0, 0, 0)
         """Commands, entries and expired keys at the last tick."""
         self._idle_ticks = 0
@@ -134,16 +126,8 @@ class Housekeeping:
         replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
         self._watch_clock(now_s)
         machine = replica.machine
-        if self._may_expire:
-            if machine.notifications.table.is_needed:
-                self._replica.active_expiry.tick()
-            else:
-                self._move_time_if_due()
-            self._expire()
-            replica.field_expiry.tick()
-        # Measuring may replace the dicts of a slot, which a paused command may still hold.
-        if not machine.is_paused:
-            self._measure_memory(now_s)
+        self.upkeep.expire()
+        self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             replica.stats.sample(now_s, machine.memory.used_bytes)
         gc_policy.allow_full(not machine.is_paused)
@@ -153,20 +137,12 @@ class Housekeeping:
             self._idle_due_s = now_s + IDLE_SECONDS
             self._listener.close_idle(now_s)
 
-    @property
-    def _may_expire(self) -> bool:
-        """Whether keys may be removed now. They may not while clients are paused, or an entry is half applied."""
-        replica = self._replica
-        is_paused = replica.pauses.is_paused or replica.machine.is_paused
-        return replica.status.refusal is None and replica.stats.is_expiring_actively and not is_paused
-
     def _measure_memory(self, now_s: float) -> None:
         """Measure one slot range per elapsed tick, until all have been measured since the last work."""
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
         for _ in range(min(ticks, self._ranges_due)):
-            self._ranges_due -= 1
-            self._replica.machine.memory.refresh_range()
+            self._ranges_due -= self.upkeep.measure_memory()
 
     def _watch_clock(self, now_s: float) -> None:
         """Log a step of the wall clock, which makes keys expire that much earlier or later."""
@@ -174,39 +150,3 @@ class Housekeeping:
         if abs(offset_s - self._clock_offset_s) > CLOCK_STEP_SECONDS:
             log.warning(Event.CLOCK_STEPPED, seconds=round(offset_s - self._clock_offset_s, 3))
         self._clock_offset_s = offset_s
-
-    def _move_time_if_due(self) -> None:
-        """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
-        machine = self._replica.machine
-        now_ms = self._replica.runner.wall_clock_ms()
-        for database in machine.databases:
-            due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
-            if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
-                self._replica.router.move_time()
-                return
-
-    def _expire(self) -> None:
-        """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
-        # An entry may have paused since the last turn. A later tick then removes the rest.
-        if not self._may_expire:
-            return
-        replica = self._replica
-        machine = replica.machine
-        started_ns = perf_counter_ns()
-        spent_ns = 0
-        while True:
-            until_ms = machine.notifications.local_expiry_until_ms
-            removed, has_more = expire_slice(machine.databases, until_ms, self._expire_keys)
-            replica.stats.expired_keys += removed + machine.notifications.take_expired()
-            before_ns, spent_ns = spent_ns, perf_counter_ns() - started_ns
-            slices = EXPIRE_SLICE_NS / (spent_ns - before_ns + 1)
-            self._expire_keys = max(1, min(EXPIRE_KEYS, int(self._expire_keys * min(2, slices)) + 1))
-            if not has_more:
-                replica.stats.expire_nanoseconds += spent_ns
-                return
-            if spent_ns > EXPIRE_SECONDS * 1e9:
-                replica.stats.expire_nanoseconds += spent_ns
-                replica.stats.expire_cuts += 1
-                replica.stats.latency.note("expire-cycle", spent_ns / 1e6)
-                self._loop.call_soon(self._expire)
-                return

@@ -67,6 +67,10 @@ class Session:
     """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""
     waited_s = 0.0
     """How long the session's blocking command has waited on other shards. That counts toward its timeout."""
+    offers_pops = False
+    """Whether its client is on a node of another shard, which has to accept what a blocking command pops."""
+    offer = b""
+    """The name under which the log offers the reply to the session's blocking command; empty if it does not."""
     is_stale: bool | None = None
     """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
     skips_slow_log = False

@@ -22,7 +22,7 @@ from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.syntax import Argument
 from kvservice.protocol.unsupported_types import unsupported_type
-from replication.feature_level import OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 Args = Sequence[bytes]
 """A command as clients send it: the name at position 0, then its arguments."""
@@ -37,6 +37,8 @@ SizeOf = Callable[[bytes], int]
 
 MANY_ARGUMENTS: Final = 5_000
 """A command with this many arguments is milliseconds of work, so it leaves the fast path."""
+NEWEST_OPTIONS_LEVEL: Final = LEVEL_3
+"""The highest level that ``find_level`` of a public command returns."""
 NAME_OF: Final = itemgetter(0)
 QUOTED_BYTES_MAX: Final = 128
 """How many bytes of a command's name, and of its arguments, an error message quotes, as in Redis."""
@@ -222,6 +224,8 @@ class CommandSpec:
     checked_as: CheckedAs | None = None
     touches_keys: bool = True
     """Whether LRU and LFU eviction count the command as a use of its keys."""
+    reads_node_state: bool = False
+    """Whether nodes that have applied the same entries may give different replies, as with DBSIZE or a random pick."""
     always_batched: bool = False
     """Whether the compiled front may batch the command although the fast path does not take it."""
     while_subscribed: bool = False
@@ -289,6 +293,11 @@ class CommandSpec:
     def level_for(self, args: Args) -> int:
         """Return the feature level that the command needs with these arguments."""
         return self.level if self.find_level is None else max(self.level, self.find_level(args))
+
+    @property
+    def level_of_any_call(self) -> int:
+        """The feature level from which a public command is allowed with all of its options."""
+        return self.level if self.find_level is None else max(self.level, NEWEST_OPTIONS_LEVEL)
 
     def may_be_long(self, args: Args) -> bool:
         """Return whether ``begin`` should be tried."""

@@ -211,6 +211,10 @@ class Config(BaseModel):
         (), "Peer addresses of members of shard 0, as host:port,…. Every other shard needs them, to register and to "
         "get the plan.",
     )  # fmt: skip
+    shard_waits_at_start: Switch = _cluster(
+        True, "Whether a shard whose nodes all start serves only after it has reached another shard. With no, a "
+        "shard that was replaced while it was down may acknowledge writes that the cluster never sees.",
+    )  # fmt: skip
     promote_learners: Switch = _cluster(
         False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
         "ready until then. A single voter waits for two such learners.",

@@ -3,9 +3,14 @@
 Every other shard answers its greeting with the newer plan. A node that gets it stops serving at once. The leader also
 writes it into the log, so all members know it from then on, even after a restart with no other shard in reach.
 
+A node that starts cannot know whether its shard was replaced while it was down. So it serves only once it is
+*confirmed*: by a link with another shard whose plan has this one, by a member of its own shard that serves, by being up
+to date in a plan without other shards, or by an operator.
+
 Guarantees: a node that starts serves only after it has tried each other shard once. Only a plan that is newer than this
 shard's own can stop it.
-Leaves to the operator: a replaced shard that reaches no other one keeps serving, because serving needs no other shard.
+Leaves to the operator: a replaced shard that keeps running behind a partition keeps serving, because serving needs no
+other shard.
 """
 
 from __future__ import annotations
@@ -37,11 +42,39 @@ class Fencing:
         self._untried: set[int] = set()
         self._ticks = 0
         self._is_writing = False
+        self._is_confirmed = False
 
     def start(self) -> None:
         """Note the shards that have to be tried before this node serves."""
+        self._untried, self._ticks = self._other_owners(), 0
+        self._is_confirmed = not self._replica.config.shard_waits_at_start
+
+    def _other_owners(self) -> set[int]:
         shards = () if self._map.plan is None else self._map.plan.shards
-        self._untried = {shard.number for shard in shards if shard.may_own and shard.number != self._number}
+        return {shard.number for shard in shards if shard.may_own and shard.number != self._number}
+
+    def confirm(self) -> None:
+        """Take it as known that no other shard has replaced this one."""
+        self._is_confirmed = True
+
+    def linked(self, link: Link) -> None:
+        """Note a link that has opened, in either direction."""
+        self._is_confirmed |= link.knows_this_shard and link.shard in self._other_owners()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether this node knows that its shard had not been replaced at some moment since the node started."""
+        if not self._is_confirmed:
+            replica, node = self._replica, self._replica.node
+            # A node that lags may not have the plan with the other shards yet.
+            is_up_to_date = replica.machine.term == node.term and node.lag_entries == 0
+            self._is_confirmed = replica.this_node.has_serving_member() or (is_up_to_date and not self._other_owners())
+        return self._is_confirmed
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether this node must not serve, because another shard may have taken the place of its own."""
+        return not self.is_confirmed and bool(self._other_owners())
 
     def is_waiting(self) -> bool:
         """Return whether a shard has yet to accept or refuse this node's first link, or to fail to answer."""

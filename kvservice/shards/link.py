@@ -44,6 +44,8 @@ class Link:
         self.shard = UNNUMBERED
         self.cluster_id = self.name = ""
         self.is_open = self.is_closed = False
+        self.knows_this_shard = not is_inbound
+        """Of an open link: whether the plan at its other end has this shard's cluster id."""
         self.on_closed: list[Callable[[], None]] = []
         self.silent_ticks = 0
         """Silence is counted in ticks, and not in time, so that a stall of this process does not count."""

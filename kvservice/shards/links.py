@@ -10,7 +10,7 @@ Leaves to the caller: calling ``tick`` ten times a second, and ``follow_plan`` a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 from zlib import crc32
@@ -32,6 +32,7 @@ PATIENCE_TICKS: Final = 30
 INBOUND_PATIENCE_TICKS: Final = 300
 """Longer, because the pings of a dialer wait behind a large parcel."""
 PAUSE_TICKS_MAX: Final = 10
+PROBE_TICKS: Final = 100
 GREETING_SECONDS: Final = 10.0
 """A stream that is not admitted by then is closed, because it takes up one of the peer port's calls."""
 
@@ -72,11 +73,16 @@ class Links:
         self._ticks = 0
         self._is_draining = False
         """Whether a link to a retired shard is still open."""
+        self._probed: dict[int, int] = {}
+        """The shards that are dialed even if they are retired, each with the tick at which that ends."""
+        self._map.probe = self._probe
         self.is_running = False
         self.is_in_use: Callable[[Link], bool] = lambda _link: False
         """Returns whether replies are outstanding on a link. Closing it would make refused writes UNKNOWN."""
         self.registration: Callable[[int], list[bytes]] = lambda _number: [REGISTER]
         """Returns how the command begins that registers a new cluster under a number."""
+        self.waits_for_links: Callable[[], bool] = lambda: False
+        """Returns whether this node does not serve only because it has not reached the other shards yet."""
         self.on_opened: list[Callable[[Link], None]] = []
         self.on_replaced: Handler = lambda _link, _plan: None
         """Called with the plan of a dialed shard, if that has another cluster in the place of this one."""
@@ -133,6 +139,7 @@ class Links:
         draining = [link.shard for link in used if link.shard not in wanted and self._is_planned(link)]
         self._is_draining = bool(draining)
         wanted += draining
+        wanted += [number for number in self._probed if number not in wanted and plan and plan.shard(number)]
         wanted = wanted if self.is_in_own_plan else []
         for link in self._all():
             is_first = plan is None and not link.is_inbound and self._number != HOME
@@ -151,10 +158,15 @@ class Links:
                 if dialing.link is None:
                     self._dial(number, dialing)
 
+    def _probe(self, numbers: Collection[int]) -> None:
+        self._probed |= dict.fromkeys(numbers, self._ticks + PROBE_TICKS)
+        self.follow_plan()
+
     def tick(self) -> None:
         """Send pings, close silent links, and dial again."""
         self._ticks += 1
-        if self._is_draining:
+        probed, self._probed = self._probed, {it: end for it, end in self._probed.items() if end > self._ticks}
+        if self._is_draining or probed != self._probed:
             self.follow_plan()
         for link in self._all():
             link.silent_ticks += 1
@@ -257,8 +269,8 @@ class Links:
 
     def _greeted(self, link: Link, greeting: Greeting) -> None:
         link.shard, link.cluster_id, link.name = greeting.number, greeting.cluster_id, greeting.name
-        plan, knows_this_shard = self._map.plan, greeting.expected_cluster_id == self._node.group.cluster_id
-        if plan is not None and knows_this_shard and plan.shard(link.shard) and not self._is_planned(link):
+        plan, link.knows_this_shard = self._map.plan, greeting.expected_cluster_id == self._node.group.cluster_id
+        if plan is not None and link.knows_this_shard and plan.shard(link.shard) and not self._is_planned(link):
             # Also while this node does not serve: a dialer that starts takes any refusal for its answer.
             link.send(REPLACED, plan.encode())
         if problem := self._problem_with(greeting):
@@ -283,7 +295,7 @@ class Links:
             return f"{name} belongs to shard {self._number}, the cluster {cluster_id}"
         if greeting.number == self._number:
             return f"{name} belongs to shard {self._number} too"
-        if not self.is_serving or not self.is_in_own_plan:
+        if not (self.is_serving or self.waits_for_links()) or not self.is_in_own_plan:
             return f"{name} does not serve"
         return NOT_PREPARED if self._map.plan is None else ""
 

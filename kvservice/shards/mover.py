@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import compress, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal.shard_moves import AGAIN, ASK, EARLY, FORGET, GIVE, PART, TAKEN
@@ -26,8 +26,10 @@ from kvservice.node.commands.shard_node import NODE
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.shard_plan import Plan
+from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.shards import Parcel, ShardTable, pack_slots
 from replication.crash_points import no_crash
+from replication.feature_level import LEVEL_4
 
 if TYPE_CHECKING:
     from replication.node import Node
@@ -63,6 +65,8 @@ class Target(NamedTuple):
     fsync: bytes
     databases: int
     room_bytes: int
+    scripts: list[bytes]
+    """The digests of the scripts that both shards have."""
 
 
 class Mover:
@@ -181,7 +185,9 @@ class Mover:
         if known is not None and known.number == target and self._timers.now() < self._known_until_s:
             self._give(plan, leaving[target], known)
         else:
-            self._ask(target, target, [[ASK], [NODE]], partial(self._asked, target, self._timers.wall_clock_ms()))
+            digests = self._replica.machine.tables.of(Scripts).digests()
+            commands: list[Args] = [[ASK], [NODE], *([[b"SCRIPT", b"EXISTS", *digests]] if digests else [])]
+            self._ask(target, target, commands, partial(self._asked, target, self._timers.wall_clock_ms(), digests))
 
     def _leaving_for(self, plan: Plan, target: int) -> bytes | None:
         """Return for each slot 1 if it is here and belongs to a target; None if no slot does."""
@@ -190,8 +196,8 @@ class Mover:
         both = int.from_bytes(self._table.owned, "big") & int.from_bytes(plan.slots_of(target), "big")
         return both.to_bytes(SLOTS, "big") if both else None
 
-    def _asked(self, target: int, asked_ms: int, replies: list[Any]) -> None:
-        known = Target(*replies[0], *replies[1])
+    def _asked(self, target: int, asked_ms: int, digests: list[bytes], replies: list[Any]) -> None:
+        known = Target._make([*replies[0], *replies[1], [*compress(digests, replies[-1])]])
         ahead_ms = max(known.stamp_ms - self._timers.wall_clock_ms(), asked_ms - known.stamp_ms)
         if known.number != target:
             self._wait(target, f"shard {target} has no plan yet")
@@ -228,7 +234,10 @@ class Mover:
         self._known = target._replace(room_bytes=target.room_bytes - size_bytes) if target.has_slots else None
         self._crash_point("move-asked")
         give = [GIVE, b"%d" % target.number, b"%d" % plan.goal_version, b"%d" % (not target.has_slots)]
-        self._ask(self._table.number, target.number, [[*give, pack_slots(slots)]], lambda _replies: self._step())
+        give.append(pack_slots(slots))
+        if self._replica.machine.tables.level >= LEVEL_4:
+            give.append(b" ".join(target.scripts))
+        self._ask(self._table.number, target.number, [give], lambda _replies: self._step())
 
     # -- after GIVE ---------------------------------------------------------------------------------------------------
 

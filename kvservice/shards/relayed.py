@@ -6,7 +6,8 @@ are translated. A name that is unknown here, because the link has changed or the
 watch has, and EXEC then returns null.
 
 What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
-that, no client can have got it, so it is put back, as it is for a follower that has failed.
+that, no client can have got it, so it is put back. From feature level 4 on the offer is in the log, so that it is also
+put back if this node stops or dies.
 
 Guarantees: a request is answered once. A command is refused with Moved, together with all
 others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here. Replies that
@@ -131,8 +132,8 @@ class _Caller:
 
     def __init__(self) -> None:
         self.sessions: dict[int, RelayedSession] = {}
-        self.offered: dict[int, tuple[Request, Reply]] = {}
-        """By number, the requests whose offer has not been accepted yet."""
+        self.offered: dict[int, tuple[Request, Reply, bytes]] = {}
+        """By number, the requests whose offer has not been accepted yet, each with the offer's name in the log."""
         self.watches: dict[bytes, bytes] = {}
         """This node's name for each of the caller's."""
 
@@ -198,7 +199,12 @@ class Relayed:
                 if is_exec and caller.watches.pop(name, b""):
                     taken[at] = args[1]
         answered = partial(self._answer_or_offer, link, request, taken)
-        self.run(request, answered, partial(caller.sessions.__setitem__, request.number))
+
+        def begun(session: RelayedSession) -> None:
+            caller.sessions[request.number] = session
+            session.offers_pops = True
+
+        self.run(request, answered, begun)
 
     def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
         if not 0 <= request.db < len(self._replica.machine.databases):
@@ -225,8 +231,7 @@ class Relayed:
             self._answer(link, request.number, taken, replies)
             return
         caller = self._callers[link]
-        del caller.sessions[request.number]
-        caller.offered[request.number] = request, replies[0]
+        caller.offered[request.number] = request, replies[0], caller.sessions.pop(request.number).offer
         link.send(messages.OFFER, messages.encode(request.number))
 
     def _answer(self, link: Link, number: int, taken: dict[int, bytes], replies: list[Reply]) -> None:
@@ -253,11 +258,20 @@ class Relayed:
             self._connections.watches.forget(caller.watches.pop(control.watch, b""))
         elif control.action is Action.ACCEPT:
             if (offered := caller.offered.pop(control.number, None)) is not None:
-                self._answer(link, control.number, {}, [offered[1]])
+                self._replica.blocked.send_offer(offered[2], partial(self._offer_decided, link, *offered[:2]))
         elif control.number in caller.sessions and control.action is Action.UNBLOCK:
             caller.sessions[control.number].unblock()
         elif control.number in caller.sessions:
             caller.sessions.pop(control.number).leave()
+
+    def _offer_decided(self, link: Link, request: Request, reply: Reply, is_sent: bool) -> None:
+        if not is_sent:
+            # This node was taken for dead, and another client may have the elements. The caller asks again.
+            self._answer(link, request.number, {}, [ErrorReply(ShardUnreachable("the owner of the slot was cut off"))])
+        elif link.is_closed:
+            self._replica.blocked.give_back(self._replica.ids.new_name(), request.db, request.commands[0], reply)
+        else:
+            self._answer(link, request.number, {}, [reply])
 
     def _link_closed(self, link: Link) -> None:
         caller = self._callers.pop(link)
@@ -265,7 +279,9 @@ class Relayed:
             # Nothing is sent on a closed link.
             session.leave()
         # The newest first, so that a list gets its order back.
-        for request, reply in reversed(caller.offered.values()):
-            self._replica.blocked.give_back(self._replica.ids.new_name(), request.db, request.commands[0], reply)
+        for request, reply, name in reversed(caller.offered.values()):
+            self._replica.blocked.give_back(
+                name or self._replica.ids.new_name(), request.db, request.commands[0], reply
+            )
         for name in caller.watches.values():
             self._connections.watches.forget(name)

@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import RedanError, ShardUnreachable
+from kvservice.errors import Loading, RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
 from kvservice.shards.fencing import Fencing
 from kvservice.shards.link import Link
@@ -45,6 +45,8 @@ class Shards:
         self.calls = Calls(replica, links)
         self._fencing = Fencing(replica)
         links.on_replaced = self._replaced
+        links.on_opened.append(self._linked)
+        links.waits_for_links = lambda: replica.status.refusal in (self._starting, self._unconfirmed)
         self._reports = Reports(replica, links)
         self._planning = Planning(replica, links, self.calls)
         self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
@@ -68,6 +70,13 @@ class Shards:
             "alone and serves only after `redan ctl shard adopt`"
         )
         self._starting = ShardUnreachable("the node has just started, and first tries to reach the other shards")
+        self._unconfirmed = ShardUnreachable(
+            f"shard {number} has started and reaches no other shard, so it cannot tell whether it was replaced. It "
+            "serves once it reaches one. If you know that it was not replaced, run `redan ctl shard serve` against one "
+            "of its nodes"
+        )
+        replica.this_node.confirm_shard = self._confirm
+        replica.this_node.is_shard_confirmed = lambda: self.links.is_running and self._fencing.is_confirmed
         self._table.on_change.append(self._table_changed)
         replica.this_node.shard_map.on_change.append(self._map_changed)
 
@@ -83,7 +92,9 @@ class Shards:
         is_adopted = own is None or own.cluster_id == self._replica.this_node.group.cluster_id
         if not is_adopted or self._fencing.is_replaced:
             return self._not_adopted
-        return self._starting if self._fencing.is_waiting() else None
+        if self._fencing.is_waiting():
+            return self._starting
+        return self._unconfirmed if self._fencing.needs_confirmation else None
 
     def start(self) -> None:
         """Begin to take part."""
@@ -115,6 +126,19 @@ class Shards:
         if self._replica.status.refusal is self._starting:
             self._update_refusal()
 
+    def _linked(self, link: Link) -> None:
+        self._fencing.linked(link)
+        self._update_refusal()
+
+    def _confirm(self) -> None:
+        """Serve on an operator's word. Raise RedanError if there is another reason not to."""
+        if not self.links.is_running:
+            raise Loading
+        self._fencing.confirm()
+        self._update_refusal()
+        if (refusal := self.refusal) is not None and refusal is not self._starting:
+            raise refusal
+
     def _replaced(self, link: Link, plan: bytes) -> None:
         self._fencing.shown(link, plan)
         self._update_refusal()
@@ -124,7 +148,14 @@ class Shards:
 
     def _update_refusal(self) -> None:
         status = self._replica.status
-        if status.refusal in (None, self._no_plan, self._wrong_data, self._not_adopted, self._starting):
+        if status.refusal in (
+            None,
+            self._no_plan,
+            self._wrong_data,
+            self._not_adopted,
+            self._starting,
+            self._unconfirmed,
+        ):
             status.refusal = self.refusal
 
     def _update(self) -> None:

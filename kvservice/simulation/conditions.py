@@ -49,7 +49,18 @@ class Conditions(NamedTuple):
     first_level: int | None = None
     """The feature level that the initial members run until their first restart."""
     entry_pause_us: int = 0
-    """How long an entry pauses at each point where a command can pause (keyspace/pausing); 0 disables pausing."""
+    """How long an entry pauses at each point where a command can pause (keyspace/pausing); 0 disables pausing.
+
+    A command can then pause after every element, and expired keys are removed one at a time.
+    """
+    fronts: bool = False
+    """Whether some nodes serve clients through the compiled RESP front, if it is built (simulation/fronts)."""
+    settings_differ: bool = False
+    """Whether each node gets other settings at each start, and clients name databases that only some nodes have."""
+    stale_nodes: bool = False
+    """Whether some nodes have ``read_mode = stale``. Their own clients ask for linearizable reads."""
+    keyless_clients: int = 0
+    """With shards, the number of clients that send commands without keys, scripts and functions."""
 
 
 ANY: Final = Conditions()

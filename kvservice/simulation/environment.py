@@ -13,6 +13,7 @@ from random import Random
 from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 
+from kvservice.gateway.gate import is_built
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.extras import evicts
@@ -42,6 +43,7 @@ LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
 DRIFT: Final = 0.01
 LEASE_DRIFT: Final = 0.05
 """The maximum clock drift. With leases, two hosts can differ by nearly 1/9, and a lease tolerates 1/7."""
+ENTRY_PAUSE_US: Final = 2_000
 UPGRADES_EVERY: Final = 5
 """One seed in this many starts with an older version, cycling through the older feature levels."""
 
@@ -50,6 +52,12 @@ def _first_level_of(seed: int) -> int:
     earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
     turn, place = divmod(seed, UPGRADES_EVERY)
     return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
+
+
+def with_options_by_seed(conditions: Conditions, seed: int) -> Conditions:
+    """Choose how the nodes of a run are set up. The divisors are prime to those that choose the clients."""
+    entry_pause_us = ENTRY_PAUSE_US if seed % 11 in (2, 7) else 0
+    return conditions._replace(fronts=seed % 7 < 4, settings_differ=seed % 3 > 0, entry_pause_us=entry_pause_us)
 
 
 class Environment(ABC, Generic[H]):
@@ -81,7 +89,10 @@ class Environment(ABC, Generic[H]):
         self.outcome_timeout_ms = 50 * ticks.election_ticks_max
         """Five seconds of virtual time, expressed for a driver that counts every tick as 10 ms."""
         self.settings = self._settings(ticks, conditions)
-        self.patient, self.entry_pause_us = conditions.patient, conditions.entry_pause_us
+        self.patient, self.stale_nodes = conditions.patient, conditions.stale_nodes
+        options = with_options_by_seed(conditions, seed) if conditions == ANY else conditions
+        self.entry_pause_us, self.settings_differ = options.entry_pause_us, options.settings_differ
+        self.has_fronts = options.fronts and is_built()
         self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
         self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]

@@ -92,6 +92,10 @@ class Host(Generic[P]):
         """How many snapshots the host's processes have loaded."""
         self.feature_level = 0
         """The highest feature level that the installed version supports; 0 before the first start."""
+        self.more_databases = 0
+        """How many databases its process has beyond those that every node has. A start never takes one away."""
+        self.databases = 0
+        """The setting that its last process was started with."""
         self.has_log = False
         self.is_damaged = False
         self.has_rotted = False

@@ -9,6 +9,7 @@ keys outside the cells, whose replies must be consistent.
     lease       a key is gone once its lease has been revoked
     persist     a key whose TTL was removed is not evicted by a volatile policy
     own writes  a script sees its own writes
+    retry       a Txn that is sent again with its request id gets the first reply, even of reads that differ by node
 
 Guarantees: inconsistent replies raise `RuleBroken`.
 Leaves to the caller: using a volatile eviction policy if maxmemory is set, so that the cells' keys are not evicted.
@@ -22,16 +23,18 @@ from hashlib import sha1
 from random import Random
 from typing import Final
 
-from kvservice.commands.internal import leases, txn, versions
+from kvservice.commands.internal import leases, request_ids, txn, versions
 from kvservice.errors import RequestError
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply, Status
+from kvservice.protocol.table import Args
 from kvservice.simulation.answers import answer_of
 from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, LEVEL_4
 
 Commands = list[list[bytes]]
 Conversation = Generator[Commands, list[Reply], None]
@@ -61,6 +64,8 @@ class Mixer(Client):
 
     has_ballast = False
     """Whether the client writes large values to reach maxmemory."""
+    meets_other_settings = False
+    """Whether the nodes' settings differ. The client then sends what would depend on them, or on other local state."""
     is_slow = False
     """Whether the client stays idle for a long time between WATCH and EXEC."""
 
@@ -84,6 +89,8 @@ class Mixer(Client):
         """For each command of the last pipeline: "conversation", "several" for a transaction or script, or ""."""
         self._silent_until_us = 0
         self._is_trusted = False
+        self._unconfirmed: tuple[list[bytes], Reply] | None = None
+        """A request that will be sent again, and its first reply."""
 
     def _connects(self) -> bool:
         if not super()._connects():
@@ -173,6 +180,12 @@ class Mixer(Client):
                 [[b"EVAL", COMMANDS, b"0", *arguments_for(filling)]],
                 [[b"EVAL", COMMANDS, b"0", *arguments_for([[b"SET", self._account(), value]])]],
             ]
+        if self.meets_other_settings and self._has_level(LEVEL_4):
+            one, other = (b"%d" % self._random.randint(1, 4) for _ in range(2))
+            choices += [
+                [[b"SET", b"wandering", value], [b"MOVE", b"wandering", one]],
+                [[b"COPY", self._account(), b"copied", b"DB", one, b"REPLACE"], [b"SWAPDB", one, other]],
+            ]
         return self._random.choice(choices)
 
     def _ballast(self) -> Commands:
@@ -206,14 +219,15 @@ class Mixer(Client):
         choices = [self._watch, self._watch, self._own_writes]
         if self._is_trusted:
             choices += [self._version, self._lease]
-        if self.has_ballast and self._is_corrected:
+        if self._is_trusted and self.meets_other_settings and self._has_level(LEVEL_3):
+            choices += [self._retry] * 2
+        if self.has_ballast and self._has_level(LEVEL_3):
             choices += [self._persist] * 2
         return self._random.choice(choices)()
 
-    @property
-    def _is_corrected(self) -> bool:
-        """Whether the cluster's feature level includes the fixes for a second WATCH and for eviction."""
-        return self._server is not None and self._server.cluster_level >= LEVEL_3
+    def _has_level(self, level: int) -> bool:
+        """Return whether the cluster has the corrections of a feature level. Those of 3 include a second WATCH."""
+        return self._server is not None and self._server.cluster_level >= level
 
     def _receive(self, reply: Reply) -> None:
         self._received.append(reply)
@@ -239,7 +253,7 @@ class Mixer(Client):
             return
         if self.is_slow:
             self._silent_until_us = self._clock.now_us + self._random.randrange(*SILENCE_US)
-        more = [[b"WATCH", b"other"]] if self._is_corrected and self._random.random() < 0.7 else []
+        more = [[b"WATCH", b"other"]] if self._has_level(LEVEL_3) and self._random.random() < 0.7 else []
         *_, done = yield [*more, [b"MULTI"], [b"GETSET", key, self._new_value()], [b"EXEC"]]
         if isinstance(done, list):
             self._expect("watched keys are unchanged", done, [seen])
@@ -281,6 +295,19 @@ class Mixer(Client):
                     self._expect("only keys with a deadline are evicted", value, b"paid")
         finally:
             self._ledger.spent.append(key)
+
+    def _retry(self) -> Conversation:
+        commands: list[Args] = [[b"SET", b"brief%d" % self._random.randrange(9), b"", b"PX", b"1"], [b"DBSIZE"]]
+        whole = txn.composed([], [*map(TABLE.spec_for, commands)], commands, [])
+        request = [*request_ids.wrapped(TABLE, self._new_value(), whole)]
+        self._unconfirmed = self._unconfirmed or (request, None)
+        request, first = self._unconfirmed
+        [reply] = yield [request]
+        if isinstance(reply, list):
+            # The retry is the next such conversation, which may be with another node.
+            self._unconfirmed = (request, reply) if first is None or self._random.random() < 0.7 else None
+            if first is not None:
+                self._expect("a retry gets the first reply", reply, first)
 
     def _own_writes(self) -> Conversation:
         key, (create, type_name) = b"created", self._random.choice(CREATING)

@@ -18,6 +18,7 @@ from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
 from kvservice.cluster.state_loader import StateLoader
 from kvservice.errors import RedanError
 from kvservice.simulation.clients import Client, ClientSession
+from kvservice.simulation.fronts import RESP_CLIENTS, FrontSession, SimulatedFront
 from kvservice.simulation.host import Host
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scheduler import SimulatedScheduler
@@ -94,6 +95,8 @@ class Process:
         self.state = SimulatedState(self)
         self.state.replica.forwarder.dial = lambda leader: SimulatedStream(self, leader)
         self.machine = self.state.machine
+        has_front = self.world.has_fronts and not self.state.replica.runner.is_stale and host.random.random() < 0.8
+        self.front = SimulatedFront(self.state, self.world.count) if has_front else None
         self.snapshot_files = SimulatedSnapshots(self)
         self._tick_us = int(host.world.tick_us * host.drift)
         self.is_up = False
@@ -275,6 +278,8 @@ class Process:
 
     def settle(self) -> None:
         """After each event: schedule the next tick that has work, and start any queued disk write. Hot path."""
+        if self.front is not None:
+            self.front.settle()
         if not self.is_up:
             return
         ticks = self.node.ticks_until_due()
@@ -335,6 +340,8 @@ class Process:
     def end(self, *, resets: bool) -> None:
         """End the process. Without ``resets``, clients and peers notice only through their timeouts."""
         self.scheduler.end()
+        if self.front is not None:
+            self.front.close()
         if self._has_log:
             self.host.durable.begins(self.storage.queued)
         for stream in self.streams:
@@ -351,7 +358,12 @@ class Process:
 
     def open_session(self, client: Client) -> ClientSession:
         """Accept a connection."""
-        session = ClientSession(self.state.connections.next_session_id(), client, self.incarnation)
+        session: ClientSession
+        if self.front is not None and type(client) in RESP_CLIENTS:
+            session = self.front.open_session(client, self.incarnation)
+        else:
+            session = ClientSession(self.state.connections.next_session_id(), client, self.incarnation)
+            session.is_stale = False if self.state.replica.runner.is_stale else None
         self._sessions = [known for known in self._sessions if not known.is_closed or known.pending]
         self._sessions.append(session)
         return session
@@ -360,6 +372,9 @@ class Process:
         """Run the commands that one read of a connection completes, as `kvservice.gateway.connection` does."""
         if session.is_closed:
             return
+        if self.front is not None and isinstance(session, FrontSession):
+            self.front.send(session, data)
+            return
         parsed = session.parser.feed(data)
         assert parsed.error is None, parsed.error
         if parsed.commands:
@@ -367,6 +382,9 @@ class Process:
 
     def close_session(self, session: ClientSession) -> None:
         """Forget a connection that its client has closed."""
+        if self.front is not None and isinstance(session, FrontSession):
+            self.front.leave(session)
+            return
         if session.awaited is not None:
             session.awaited.resolve(None)
         self.state.connections.disconnected(session)
@@ -374,7 +392,8 @@ class Process:
 
     def unanswered(self) -> list[str]:
         """Return the clients with pending commands here, including on connections that they have abandoned."""
-        return [session.client.name for session in self._sessions if session.pending]
+        of_front = [] if self.front is None else self.front.unanswered()
+        return [session.client.name for session in self._sessions if session.pending] + of_front
 
     # ---- the network
 

@@ -79,6 +79,7 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
     except Exception as error:
         detail = "".join(format_exception(error))
         failure = _failure(world, f"{type(error).__name__}: {error}", detail)
+    world.close()
     ledger = world.ledger
     return Report(
         seed=seed,

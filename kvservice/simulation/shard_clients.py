@@ -22,6 +22,7 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
+from kvservice.simulation.mixers import BALLAST_BYTES
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, Scripter
 
@@ -52,6 +53,15 @@ class DeclaringScripter(Scripter):
                 for asked, args in plan
             ]
         )
+
+
+class Filler(Client):
+    """Writes large values with the earliest expiry times, so that shards reach maxmemory and evict these."""
+
+    def _plan(self) -> Plan:
+        key = b"%bballast%d" % (self._random.choice(TAGS), self._random.randrange(20))
+        commands = [[b"MULTI"], [b"SETRANGE", key, b"%d" % BALLAST_BYTES, b"x"], [b"PEXPIRE", key, b"3000"], [b"EXEC"]]
+        return [] if self.is_closing else [(None, args) for args in commands]
 
 
 class Repeater(Client):

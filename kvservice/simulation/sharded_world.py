@@ -31,12 +31,13 @@ from kvservice.shards.shards import Shards
 from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.clients import Client, ClientSession, Server
 from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.environment import SECOND_US
+from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY, with_options_by_seed
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.host import Host
+from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.queues import settle
-from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Repeater, TaggedLedger
+from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Filler, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
 from kvservice.simulation.shard_workloads import FIELDS_TAG, SlotTimeline, shard_workloads, with_workloads_by_seed
@@ -47,7 +48,7 @@ from kvservice.state_machine import parcels
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan
 from replication.crash_points import MOVE_CRASH_POINTS
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 
 PEER_PORT: Final = 7401
 SKEW_MS: Final = 400
@@ -119,7 +120,8 @@ class ShardProcess(Process):
     def open_session(self, client: Client) -> ClientSession:
         """Accept a connection on the plain port or on the cluster port."""
         session = super().open_session(client)
-        session.routing = Routing.RELAYED if self.host.random.random() < RELAYED_SHARE else Routing.REDIRECTED
+        is_plain = self.host.random.random() < RELAYED_SHARE or isinstance(client, KeylessClient)
+        session.routing = Routing.RELAYED if is_plain else Routing.REDIRECTED
         return session
 
     def end(self, *, resets: bool) -> None:
@@ -129,7 +131,7 @@ class ShardProcess(Process):
 
 
 class Shard(World):
-    """One Raft group. Its hosts start with the newest feature level."""
+    """One Raft group. Its hosts start with the newest feature level, unless the conditions name another."""
 
     process_type = ShardProcess
 
@@ -143,7 +145,7 @@ class Shard(World):
             home = tuple(HostPort(name, PEER_PORT) for name in whole.founders)
             self.config_changes = {**self.config_changes, "shard": number, "home": home}
         usual = tuple(kind for kind in conditions.faults if kind in FAULTS)
-        own = conditions._replace(first_level=NEWEST_LEVEL, faults=usual)
+        own = conditions._replace(first_level=conditions.first_level or NEWEST_LEVEL, faults=usual)
         super().__init__(seed, own, None if number == HOME else whole)
         if conditions.faults:
             self.fault_kinds = [*usual]
@@ -190,7 +192,9 @@ class ShardedWorld(Shard):
         self.last_acting: NodeHost
         self._is_chosen_by_seed = conditions._replace(shards=ANY.shards) == ANY
         if self._is_chosen_by_seed:
-            conditions = with_workloads_by_seed(conditions, seed)
+            conditions = with_options_by_seed(with_workloads_by_seed(conditions, seed), seed)
+            first_level = LEVEL_3 if seed % UPGRADES_EVERY == 1 else None
+            conditions = conditions._replace(keyless_clients=1, first_level=first_level, evicts=seed % 5 == 3)
         super().__init__(seed, conditions, self, HOME)
         self.shards += [Shard(seed * SHARDS_MAX + at, conditions, self, at) for at in range(1, conditions.shards)]
         self.shard_rules.clocks_are_set = any("clock step" in shard.fault_kinds for shard in self.shards)
@@ -213,6 +217,11 @@ class ShardedWorld(Shard):
             client = kind(f"c{at + 1}", self.clock, Random(self.random.random()), self.ledger, self._servers, pause_us)
             client.db = db
             self.clients.append(client)
+        of_run = self.ledger, self._servers, pause_us
+        for at in range(conditions.keyless_clients):
+            self.clients.append(KeylessClient(f"k{at}", self.clock, Random(f"{self.seed} k{at}"), *of_run))
+        if conditions.evicts:
+            self.clients.append(Filler("f", self.clock, Random(f"{self.seed} f"), *of_run))
 
     def _add_workloads(self, conditions: Conditions) -> None:
         holder = partial(self.shard_rules.holder_of, slot_of(FIELDS_TAG))
@@ -320,6 +329,11 @@ class ShardedWorld(Shard):
         finally:
             parcels.CHUNK_BYTES = usual_bytes  # type: ignore[attr-defined]
 
+    def close(self) -> None:
+        """Close the sockets of a run that has ended."""
+        for shard in self.shards:
+            World.close(shard)
+
     def _safety(self, seconds: int) -> None:
         for shard in self.shards[1:]:
             shard._has_faults = True
@@ -338,6 +352,10 @@ class ShardedWorld(Shard):
         latest_offset_ms = max(shard.timeline.offset_ms_max for shard in self.shards)
         for shard in self.shards:
             shard._skew_clocks(latest_offset_ms)
+            # Nor between shards with different feature levels, so the upgrade is finished.
+            for host in shard.members():
+                if host.is_running and host.feature_level < NEWEST_LEVEL:
+                    host.kill()
             shard._heal(shard.members())
         written = self.ledger.answered_writes
         self._until(HEAL_SECONDS, self._is_plan_done, "the plan does not get done")

@@ -14,10 +14,11 @@ Leaves to the caller: printing (simulation/report).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from random import Random
 from typing import Final
 
+from kvservice.keyspace import pausing
 from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.cluster import Cluster
@@ -27,11 +28,13 @@ from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
 from kvservice.simulation.lifetimes import check_lifetime
+from kvservice.simulation.mixers import Mixer
 from kvservice.simulation.process import NodeHost
 from kvservice.simulation.queues import settle
 from kvservice.simulation.rules import RuleBroken, digest_of
 from kvservice.simulation.scripters import counts_by_seed, programs
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from replication.core.membership import Configuration
 from replication.core.quorum import is_granted
 
@@ -85,6 +88,9 @@ class World(Cluster):
         self.clients += extra_clients(
             conditions, self.timeline, seed, self.clock, self.ledger, self._servers, self._usual_pause_us
         )
+        for client in self.clients:
+            if isinstance(client, Mixer):
+                client.meets_other_settings = self.settings_differ
 
     def _add_client(self, *, only_reads: bool) -> None:
         name, random = f"c{len(self.clients) + 1}", Random(self.random.random())
@@ -102,13 +108,30 @@ class World(Cluster):
         """Run whole cycles until ``virtual_seconds`` have passed. Raises on the first violation or bug."""
         end_us = self.clock.now_us + int(virtual_seconds * SECOND_US)
         garbage = Garbage()
-        with diverted(self._logged), self._closing_at_failure():
+        with diverted(self._logged), self._closing_at_failure(), self._pausing():
             while self.clock.now_us < end_us:
                 self._safety(self.random.randrange(20, 90))
                 if self.random.random() < 0.5:
                     self._core()
                 self._liveness()
                 garbage.after(sum(host.incarnation for host in self.hosts.values()))
+
+    @contextmanager
+    def _pausing(self) -> Iterator[None]:
+        """In a run with pauses, let commands pause after every element."""
+        usual = pausing.PIECE
+        pausing.PIECE = 1 if self.entry_pause_us else usual  # type: ignore[misc]
+        try:
+            yield
+        finally:
+            pausing.PIECE = usual  # type: ignore[misc]
+
+    def close(self) -> None:
+        """Close the sockets of a run that has ended."""
+        for host in self.hosts.values():
+            if host.process is not None and host.process.front is not None:
+                with suppress(RuleBroken):
+                    host.process.front.close()
 
     @contextmanager
     def _closing_at_failure(self) -> Iterator[None]:
@@ -127,7 +150,7 @@ class World(Cluster):
         self.trace("%s logs %s %s", self.acting.name, event, fields.get("error", ""))
         if event in (Event.DAMAGE_FOUND, Event.DAMAGE_SET_ASIDE):
             self.acting.finds_damage(str(fields["error"]))
-        elif event in (Event.COMMAND_DEFECT, Event.DEFECT_FOUND):
+        elif event in (Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED):
             raise RuleBroken("no internal error", f"{self.acting.name} logs {event}: {fields}")
 
     def _safety(self, seconds: int) -> None:
@@ -270,8 +293,10 @@ class World(Cluster):
                 return False
         return True
 
-    def _unanswered(self, _machine: Machine) -> str:
+    def _unanswered(self, machine: Machine) -> str:
         """Return which clients a member has not answered although they have been idle for a while, or ""."""
+        if offers := machine.tables.of(BlockedClientTable).offer_count:
+            return f"{offers} popped elements are neither sent nor put back"
         for host in self.members():
             if host.process is not None and (clients := host.process.unanswered()):
                 return f"{host.name} has not answered {', '.join(clients)}"

@@ -16,6 +16,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.databases import DatabaseCount
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from replication.feature_level import LEVEL_3
@@ -57,6 +58,7 @@ class Context:
         "publish",
         "replies",
         "tables",
+        "write_defect_ms",
     )
 
     def __init__(
@@ -100,6 +102,8 @@ class Context:
         self.misses = 0
         self.expired_fields = 0
         """Likewise the expired hash fields that were removed."""
+        self.write_defect_ms = 0
+        """The timestamp of the last entry in which a bug has interrupted a write, for an alarm; 0 if there is none."""
         self.on_miss: Callable[[bytes], None] | None = None
         """Called with each key that a read did not find in ``db``. None without listeners."""
         self.on_long: Callable[[], None] | None = None
@@ -131,6 +135,16 @@ class Context:
     def thresholds(self) -> EncodingLimits:
         """The sizes up to which each type keeps its compact encoding."""
         return self.tables.of(ClusterSettings).thresholds
+
+    @property
+    def database_count(self) -> int:
+        """How many databases commands may name. It may be more than this node has."""
+        return self.tables.of(DatabaseCount).value or len(self.databases)
+
+    def may_select(self, db: int) -> bool:
+        """Return whether a client of this node may use a database. A write there would stop a member that lacks it."""
+        # A member that was started with too few databases must not hide the keys of the others.
+        return 0 <= db < len(self.databases) and (db < self.database_count or self.databases[db].key_count > 0)
 
     def expect(self, elements: int) -> None:
         """Announce how many elements the command will process, before it changes anything or draws a random number.

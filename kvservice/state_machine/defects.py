@@ -16,3 +16,9 @@ class InternalError(RedanError):
     def of(cls, spec: CommandSpec, error: Exception) -> InternalError:
         """Return the error for an exception; its text reveals no user data."""
         return cls(f"internal error in '{spec.name}': {type(error).__name__}")
+
+
+class PartlyApplied(InternalError):  # noqa: N818 - named like the other errors
+    """A bug has interrupted a write. It is no ``OutcomeUnknownError``, because waiting or asking again cannot help."""
+
+    resp_prefix = "UNKNOWN"

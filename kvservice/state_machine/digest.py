@@ -39,6 +39,7 @@ from kvservice.keyspace.values import Value
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from persistence.compiled import load
@@ -208,7 +209,8 @@ class StateDigests:
                 db = int(args[1])
             else:
                 with suppress(RedanError):
-                    named += [(db, key) for key in _keys_at_level_2(spec, args)]
+                    # The formula has not changed since that release, so that the chain goes on through an upgrade.
+                    named += [(db, key) for key in keys_at_level_2(spec.keys_of, args)]
         return named[:NAMED_KEYS_MAX]
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
@@ -228,17 +230,6 @@ class StateDigests:
         self.is_known = state is not None and state.formula == FORMULA
         if state is not None:
             self._high, self._low, self._rotation, self._read_index, self._read_second, _formula = state
-
-
-def _keys_at_level_2(spec: CommandSpec, args: Args) -> list[bytes]:
-    """Return the keys that the release of feature level 2 finds in a command, so that its digest equals ours.
-
-    It finds none in an XREADGROUP with CLAIM, also inside another command, because it cannot parse that option. So the
-    word is made unknown here too. A key may have that name, and gets it back.
-    """
-    hidden = [word + b"?" if len(word) == 5 and word.upper() == b"CLAIM" else word for word in args]
-    words = {id(new): old for new, old in zip(hidden, args, strict=True) if new is not old}
-    return [words.get(id(key), key) for key in spec.keys_of(hidden)]
 
 
 class Reading:

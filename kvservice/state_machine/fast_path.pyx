@@ -536,6 +536,8 @@ cdef class FastPath:
     cdef void _touch_all(self, const Command* command) noexcept:
         """Update the LRU or LFU data of all keys of a command in the spec table."""
         cdef Keys keys
+        if not self.calls.specs.specs[command.spec].touches_keys:
+            return
         begin_keys(&keys, command, &self.calls.specs)
         while next_key(&keys):
             self._touch(keys.key, keys.key_size)

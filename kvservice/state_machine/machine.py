@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
-from kvservice.keyspace.listeners import KeyWatches, Savers, SlotSaver, Watchers
+from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.pausing import each, paced
@@ -26,7 +26,7 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
 from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
 from kvservice.state_machine.context import Context, RandomSource
-from kvservice.state_machine.defects import InternalError
+from kvservice.state_machine.defects import InternalError, PartlyApplied
 from kvservice.state_machine.digest import ChainState, StateDigests
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
@@ -40,7 +40,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, LEVEL_4, OLDEST_LEVEL
 
 fast_path: Final = load("kvservice.state_machine.fast_path")
 """None if the compiled modules are not built."""
@@ -95,6 +95,8 @@ class Machine:
         """Members as of the last applied entry, encoded (replication/core/membership); empty before any is known."""
         self._payload = b""
         """Payload of the entry that is being applied."""
+        self._saver: SlotSaver | None = None
+        """What the databases call before a change, while no entry is paused."""
         self._snapshot: SlotSaver | None = None
         self._digesting: SnapshotWalk | None = None
         self.called: list[tuple[CommandSpec, int]] = []
@@ -163,10 +165,16 @@ class Machine:
             watchers.append(self._versions)
         watches = None if not watchers else watchers[0] if len(watchers) == 1 else Watchers(*watchers)
         savers = [each for each in (self._snapshot, self._digesting, watches, *self._readers) if each is not None]
-        saver = Savers(*savers) if len(savers) > 1 else savers[0] if savers else None
+        self._saver = Savers(*savers) if len(savers) > 1 else savers[0] if savers else None
         for database in self.databases:
-            database.saver = saver
+            database.saver = NO_CHANGES if self.is_paused else self._saver
             database.watches, database.notifications = watches, notifications
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Mark the current entry as half applied, or as running again. In between, any change of a key is a bug."""
+        self.is_paused, self.context.applying = is_paused, not is_paused
+        for database in self.databases:
+            database.saver = NO_CHANGES if is_paused else self._saver
 
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Add or remove a node-local listener for key changes."""
@@ -303,7 +311,7 @@ class Machine:
             try:
                 # Any command may have changed the table. A wrapper is checked as a whole before it runs anything.
                 if shards.owned is not None and mode not in UNCHECKED:
-                    checked_slot(shards, spec, args)
+                    checked_slot(shards, spec, args, self.tables.level)
                 # A long write may have run speculatively before it was proposed.
                 if speculations and (result := speculations.commit(spec, context, args)):
                     [reply] = result
@@ -353,6 +361,10 @@ class Machine:
         else:
             self.on_defect(spec, error)
             cause = InternalError.of(spec, error)
+            if spec.is_write and mode not in (Mode.NODE, DRAFT):
+                self.context.write_defect_ms = self.clock.stamp_ms
+                if self.tables.level >= LEVEL_4:
+                    cause = PartlyApplied(f"{cause.text}; the write may be partly applied")
         if mode is Mode.NODE:
             # Counted at once: ``failures`` may belong to an entry that is half applied.
             if meter is not None and cause is error:

@@ -5,20 +5,20 @@ Layout: a sequence of frames, each an 8-byte length and a msgpack array. The seq
 
     head        the number of databases that the keys need, the greatest key version so far, and whether the parcel is
                 the first for its target
-    library     a function library, and
-    script      a cached script, and
+    library     a function library: only in a first parcel
+    script      a cached script that the target may lack
     unplaced    answers to request ids from before there were slots to record: only in a first parcel
     answers     answers to request ids of the slots
     keys        a part of a slot, as in a snapshot (state_machine/snapshot)
 
-Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause. No live
-key or answer is removed before the whole parcel is encoded, so a failure while encoding loses nothing.
+Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause. Packing
+removes no live key and no answer, so a failure there loses nothing.
 Leaves to the caller: ownership and epochs (commands/internal/shard_moves).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Any, Final, cast
 
 import msgspec
@@ -32,6 +32,7 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, Other, Plain, piece_of
 from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.versions import VersionTable
@@ -49,13 +50,20 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
 
 
-def take_out(context: Context, slots: Sequence[int], *, is_first: bool) -> list[bytes]:
-    """Remove the keys and the answers of some slots from the state; return them as chunks."""
+def pack(
+    context: Context, slots: Sequence[int], known_scripts: Container[bytes] | None, *, is_first: bool
+) -> tuple[list[bytes], LiveKeys]:
+    """Return the keys and the answers of some slots as chunks, and the keys for ``remove``.
+
+    ``known_scripts`` are the digests of the scripts that the target has. With None, only a first parcel has scripts.
+    """
     chunks: list[bytes] = []
     rest = bytearray()
     places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.values[slot]]
     live = [(db, slot, keys) for db, slot in places if (keys := _live_keys(db, slot))]
-    for frame in paced(_frames(context, slots, live, is_first)):
+    has_scripts = is_first or known_scripts is not None
+    scripts = context.tables.of(Scripts).records_except(known_scripts or ()) if has_scripts else []
+    for frame in paced(_frames(context, slots, live, scripts, is_first)):
         encoded = _encode(frame)
         rest += len(encoded).to_bytes(LENGTH_BYTES, "big")
         rest += encoded
@@ -64,20 +72,27 @@ def take_out(context: Context, slots: Sequence[int], *, is_first: bool) -> list[
             del rest[:CHUNK_BYTES]
             pause()
     chunks.append(bytes(rest))
+    return chunks, live
+
+
+def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
+    """Remove what ``pack`` has packed."""
     context.once.remove_slots(slots)
     for db, slot, keys in paced(live):
         for key in each(keys):
             db.remove(slot, key)
-    return chunks
 
 
-def _frames(context: Context, slots: Sequence[int], live: LiveKeys, is_first: bool) -> Iterator[Frame]:
+def _frames(
+    context: Context, slots: Sequence[int], live: LiveKeys, scripts: list[Record], is_first: bool
+) -> Iterator[Frame]:
     tables = context.tables
     databases = max([db.index + 1 for db, _slot, _keys in live], default=0)
     yield "head", databases, tables.of(VersionTable).last, is_first
     if is_first:
         yield from (("library", record) for record in tables.of(Libraries).records())
-        yield from (("script", record) for record in tables.of(Scripts).records())
+    yield from (("script", record) for record in scripts)
+    if is_first:
         unplaced = [answer for answer in context.once.answers() if answer.slot == NO_SLOT]
         yield from (("unplaced", some) for some in pieces(unplaced))
     yield from (("answers", some) for some in pieces(context.once.answers_of(slots)))

@@ -15,18 +15,21 @@ from typing import Final
 from kvservice.errors import CrossSlot, Moved, NotWithShards, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.released_keys import keys_at_level_3
 from kvservice.state_machine.shard_plan import HOME_SLOT
 from kvservice.state_machine.tables.shards import ShardTable
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL
 
 HOME_KEY: Final = b"{home}"
 OF_ALL_KEYS: Final = frozenset({"dbsize", "flushall", "flushdb", "keys", "randomkey", "scan"})
 """The commands that need every shard, unless the client has asked for one."""
 
 
-def slot_of_command(spec: CommandSpec, args: Args) -> int:
+def slot_of_command(spec: CommandSpec, args: Args, level: int = NEWEST_LEVEL) -> int:
     """Return the slot of a command with a valid arity, or NO_SLOT. Raise CrossSlot or NotWithShards. Hot path."""
     try:
-        keys = spec.slot_keys_of(args)
+        is_as_released = level < LEVEL_4 and spec.slot_keys is not None
+        keys = keys_at_level_3(spec.slot_keys_of, args) if is_as_released else spec.slot_keys_of(args)
     except NotWithShards:
         raise
     except RequestError:
@@ -40,9 +43,9 @@ def slot_of_command(spec: CommandSpec, args: Args) -> int:
     return slot
 
 
-def checked_slot(shards: ShardTable, spec: CommandSpec, args: Args) -> int:
+def checked_slot(shards: ShardTable, spec: CommandSpec, args: Args, level: int = NEWEST_LEVEL) -> int:
     """Like ``slot_of_command``, and raise Moved if this shard does not own the slot. Hot path."""
-    slot = slot_of_command(spec, args)
+    slot = slot_of_command(spec, args, level)
     if slot != NO_SLOT and shards.owned is not None and not shards.owned[slot]:
         raise Moved(str(slot))
     return slot

@@ -33,6 +33,7 @@ cdef struct Spec:
     Py_ssize_t count_max
     bint is_write
     bint deny_oom
+    bint touches_keys
     Py_ssize_t key_step  # arguments from one key to the next; 0 if only the first argument is a key
     Py_ssize_t after_keys  # arguments that follow the last key, if there is a step
     bint is_pop  # it blocks if it finds nothing

@@ -16,7 +16,7 @@ from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport uint8_t, uint64_t
 from libc.stdlib cimport free, realloc
-from libc.string cimport memcmp, memcpy
+from libc.string cimport memcmp, memcpy, memset
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.encoding import decode_commands, encode_resp2, encode_resp3, format_double
 from kvservice.protocol.long_reply import LongReply
@@ -386,7 +386,6 @@ cdef class SpecTable:
         # commands: their specs; GET, SET, MGET, PING, MULTI and EXEC come first.
         # note_slow(spec, args, microseconds, session) is called for each command that takes ``watched_ns`` or longer.
         cdef Spec* spec
-        cdef unsigned place
         cdef bytes name
         self._context = machine.context
         self.shards = machine.shards
@@ -408,6 +407,7 @@ cdef class SpecTable:
             spec.is_write = command.is_write
             spec.key_step = 0 if command.keys.last == 1 else max(1, command.keys.step)
             spec.deny_oom = command.deny_oom
+            spec.touches_keys = command.touches_keys
             last = command.keys.last
             spec.after_keys = -last - 1 if last < 0 else command.arity_min - 1 - last if last > 1 else 0
             spec.is_pop = command.blocking is not None and command.blocking.waits is None
@@ -416,13 +416,20 @@ cdef class SpecTable:
             self._kept.append((name, run, command))
             spec.name_object, spec.run, spec.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
             self.specs.count += 1
-            if not command.needs_leader:
-                # These are only counted here. PING must never wait for a ReadIndex round.
-                continue
-            place = _hash_of(spec.name, spec.name_size)
-            while self.specs.places[place]:
-                place = (place + 1) & (PLACES - 1)
-            self.specs.places[place] = self.specs.count
+
+    def enable(self, int level) -> None:
+        """Accept the commands that are allowed at a feature level with all of their options, and no others."""
+        cdef unsigned place
+        cdef int number
+        memset(self.specs.places, 0, sizeof(self.specs.places))
+        for number in range(self.specs.count):
+            command = <object>self.specs.specs[number].command
+            # Those that need no leader are only counted here. PING must never wait for a ReadIndex round.
+            if command.needs_leader and command.level_of_any_call <= level:
+                place = _hash_of(self.specs.specs[number].name, self.specs.specs[number].name_size)
+                while self.specs.places[place]:
+                    place = (place + 1) & (PLACES - 1)
+                self.specs.places[place] = number + 1
 
     def answers(self) -> list:
         """Return the replies of writes since the last call, for the digest; integers are summed up."""

@@ -24,7 +24,6 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import COLLECTIONS, Collection, Stream
-from replication.feature_level import NEWEST_LEVEL
 
 KEYS_MAX: Final = 1000
 """The most keys that a speculation may read. They are all validated in one step when the entry is applied."""
@@ -103,11 +102,13 @@ class _NotingDatabase(_StandIn):
         self._noted.append(lambda context: context.db.closed(key, value, cost_before, changes))
 
 
-class _NewestLevel(_StandIn):
-    """Stands in for the tables at the newest feature level, which cannot change before the entry is applied."""
+class _Level(_StandIn):
+    """Stands in for the tables. A speculation is valid only at the feature level at which it ran."""
 
-    __slots__ = ()
-    level = NEWEST_LEVEL
+    __slots__ = ("level",)
+
+    def __init__(self, level: int) -> None:
+        self.level = level
 
 
 class _NotingContext(_StandIn):
@@ -120,8 +121,7 @@ class _NotingContext(_StandIn):
         self.db = _NotingDatabase(context.databases[db], noted)
         self.thresholds = context.thresholds
         self.hits = 0
-        if context.tables.level == NEWEST_LEVEL:
-            self.tables = _NewestLevel()
+        self.tables = _Level(context.tables.level)
 
     def expect(self, elements: int) -> None:
         if elements < LONG_ELEMENTS:
@@ -166,6 +166,7 @@ class Speculation:
         get = context.db.get
         seen = self._context.db.seen.items()
         is_same = all(get(key) is value and _encoding_of(value) == encoding for key, (value, encoding) in seen)
+        is_same &= context.tables.level == self._context.tables.level
         return self.is_valid and is_same and context.thresholds is self._context.thresholds
 
     def apply(self, context: Context) -> Reply:

@@ -50,7 +50,14 @@ def reads_join_proposed_entries() -> None:
     from kvservice.dispatch.router import Router
 
     assert hasattr(Router, "_batch_after_writes")
-    Router._batch_after_writes = lambda router: router._last
+    open_batch = Router.open_batch
+
+    def remember(router):
+        router.last_batch = open_batch(router)
+        return router.last_batch
+
+    Router.open_batch = remember
+    Router._batch_after_writes = lambda router: router.last_batch
 
 
 def watch_sees_no_changes() -> None:

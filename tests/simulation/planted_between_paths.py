@@ -56,7 +56,10 @@ def logs_one_effect_for_a_whole_transaction() -> Iterator[None]:
 @contextmanager
 def reads_behind_an_entry_that_was_proposed_before() -> Iterator[None]:
     """A read behind an unanswered write is confirmed by the entry of that write, however old this is."""
-    with edited(Router, "_batch_after_writes", "self.open_batch()", "self._last"):
+    with (
+        edited(Router, "open_batch", "self._open = Batch", "self._open = self._last = Batch"),
+        edited(Router, "_batch_after_writes", "self.open_batch()", "self._last"),
+    ):
         yield
 
 

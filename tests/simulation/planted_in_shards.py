@@ -47,7 +47,7 @@ def rewritten(function: Callable[..., object], old: str, new: str) -> Iterator[N
 
 
 def _unchecked_in(module: object) -> AbstractContextManager[object]:
-    return patch.object(module, "checked_slot", lambda _shards, spec, args: slot_of_command(spec, args))
+    return patch.object(module, "checked_slot", lambda _shards, *command: slot_of_command(*command))
 
 
 def differently_encoded() -> AbstractContextManager[object]:

@@ -11,7 +11,6 @@ from kvservice.cluster.feature_level import Levels
 from kvservice.commands.internal import key_ranges
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
-from kvservice.keyspace import pausing
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
@@ -68,7 +67,6 @@ def test_nothing_goes_wrong_where_entries_pause(
 ) -> None:
     pauses = []
     apply = LongEntries.apply
-    monkeypatch.setattr(pausing, "PIECE", 1)
     monkeypatch.setattr(LongEntries, "apply", lambda *args: apply(*args) and not pauses.append(1))
     report = simulate(5, 25.0, conditions._replace(faults=faults, entry_pause_us=15_000))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"

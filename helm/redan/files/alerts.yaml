@@ -148,6 +148,14 @@ groups:
           summary: Redan in {{ $labels.namespace }} is slow
           description: The console and `redan ctl status` of {{ $labels.job }} name the likely cause.
           runbook: "#it-is-slow"
+      - alert: RedanWriteDefect
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="write_defect"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A bug has interrupted a write of Redan in {{ $labels.namespace }}
+          description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
+          runbook: "#a-write-has-hit-a-bug"
       - alert: RedanBackupOld
         expr: max by (namespace, job, shard) (redan_alarms{alarm="backup_old"}) > 0
         for: 10m

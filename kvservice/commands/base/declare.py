@@ -115,6 +115,7 @@ class Options(Fields, total=False):
     channels: slice
     has_channel_patterns: bool
     touches_keys: bool
+    reads_node_state: bool
     always_batched: bool
     while_subscribed: bool
     never_queued: bool

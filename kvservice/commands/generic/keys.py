@@ -17,7 +17,7 @@ from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import renaming
 from kvservice.commands.generic.many_keys import ManyKeys
 from kvservice.errors import NotWithShards, RequestError
-from kvservice.keyspace.database import Database
+from kvservice.keyspace.database import Database, TooFewDatabases
 from kvservice.keyspace.events import GENERIC, WHOLE
 from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.sampling import draw_key
@@ -122,7 +122,14 @@ command.add(
 )  # fmt: skip
 
 
-@command("randomkey", "readonly", since="1.0.0", level=1, tips="request_policy:all_shards nondeterministic_output")
+@command(
+    "randomkey",
+    "readonly",
+    since="1.0.0",
+    level=1,
+    reads_node_state=True,
+    tips="request_policy:all_shards nondeterministic_output",
+)
 def random_key(ctx: Context, _args: Args) -> Reply:
     """Draws a key at random."""
     db = ctx.db
@@ -259,13 +266,16 @@ def database_of(ctx: Context, text: bytes) -> Database:
 
 
 def _database(ctx: Context, number: int) -> Database:
-    if not 0 <= number < len(ctx.databases):
+    if not 0 <= number < ctx.database_count:
         raise RequestError(NO_SUCH_DATABASE)
+    if number >= len(ctx.databases):
+        raise TooFewDatabases(number, len(ctx.databases))
     return ctx.databases[number]
 
 
 @command(
     "dbsize", "readonly fast", since="1.0.0", level=1, group="server", categories="keyspace",
+    reads_node_state=True,
     tips="request_policy:all_shards response_policy:agg_sum",
 )  # fmt: skip
 def db_size(ctx: Context, _args: Args) -> Reply:

@@ -70,7 +70,7 @@ def references_of(value: Value) -> int:
 
 @command(
     "object|freq key:0", "readonly", keys="RO", since="4.0.0", level=1, tips="nondeterministic_output",
-    touches_keys=False,
+    touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def frequency(ctx: Context, args: Args) -> Reply:
     """Tells how often a key is used."""
@@ -84,7 +84,7 @@ def frequency(ctx: Context, args: Args) -> Reply:
 
 @command(
     "object|idletime key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
-    touches_keys=False,
+    touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def idle_seconds(ctx: Context, args: Args) -> Reply:
     """Tells how long ago a key was used."""

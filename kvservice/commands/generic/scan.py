@@ -131,6 +131,7 @@ def begin_keys(ctx: Context, args: Args) -> Walk | None:
     "keys pattern:pattern", "readonly", since="1.0.0", level=1, categories="keyspace dangerous",
     complexity="O(N) where N is the number of keys in the database",
     tips="request_policy:all_shards nondeterministic_output_order", begin=begin_keys,
+    reads_node_state=True,
 )  # fmt: skip
 def keys(ctx: Context, args: Args) -> Reply:
     """Lists the keys that match a pattern."""
@@ -154,6 +155,7 @@ def begin_scan(ctx: Context, args: Args) -> Walk | None:
 @command(
     "scan cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [TYPE=type@6.0.0]", "readonly", since="2.8.0",
     level=1, complexity="O(N) where N is COUNT", tips="nondeterministic_output request_policy:special",
+    reads_node_state=True,
     begin=begin_scan,
 )  # fmt: skip
 def scan(ctx: Context, args: Args) -> Reply:

@@ -30,6 +30,7 @@ from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.released_keys import ReleasedStore
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
 from replication.feature_level import LEVEL_3
 
@@ -311,9 +312,7 @@ def keys_of(args: Args) -> Sequence[bytes]:
         word = args[at].upper()
         if word == b"STORE" and at + 1 < len(args):
             keys[1:] = [args[at + 1]]
-        else:
-            at += WORDS.get(word, 0)
-        at += 1
+        at += 1 if type(args[at]) is ReleasedStore else 1 + WORDS.get(word, 0)
     return keys
 
 

@@ -244,6 +244,7 @@ def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
 
 @command(
     "hrandfield key:0 [options(count:integer [WITHVALUES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    reads_node_state=True,
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def hrandfield(ctx: Context, args: Args) -> Reply:

@@ -15,6 +15,9 @@ A wait is one blocked command of one client, and has a unique name. In the log:
     REDAN.UNWAIT.NODE <prefix> <index>          ends the waits of a node that is gone, whose names have that prefix, and
                                                 puts back the elements that they took after that log index
     REDAN.GIVE.BACK <reply> <command …>         puts back the elements taken for one client that had disconnected
+    REDAN.OFFER.SEND <wait>                     ends an offer. Answers 1, or 0 if its elements have been put back
+    REDAN.OFFER.RETURN <wait>                   ends an offer and puts its elements back. Answers 1 instead if their
+                                                slot has moved, so that the caller has to do that
     REDAN.TOGETHER                              makes the rest of its entry count as one command
 
 Guarantees: like every command in the log, they do the same on every node.
@@ -36,7 +39,7 @@ from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable, Wait, is_null
+from kvservice.state_machine.tables.blocked_clients import NEVER_MS, OFFERED, BlockedClientTable, Given, Wait, is_null
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import LEVEL_3
 
@@ -48,6 +51,8 @@ EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
 DUE: Final = b"REDAN.UNWAIT.DUE"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
+SEND_OFFER: Final = b"REDAN.OFFER.SEND"
+RETURN_OFFER: Final = b"REDAN.OFFER.RETURN"
 TOGETHER: Final = b"REDAN.TOGETHER"
 COMMAND_AT: Final = 3
 """Position of the blocking command's name."""
@@ -125,6 +130,15 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
     ]
 
 
+def _wait_of(context: Context, spec: CommandSpec, args: Args) -> Wait:
+    """Return the wait that a REDAN.WAIT around ``spec`` describes."""
+    blocking, command = spec.blocking, args[COMMAND_AT:]
+    assert blocking is not None
+    timeout_ms = blocking.timeout_ms(command)
+    due_ms = context.clock.now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
+    return Wait(args[1], context.db.index, due_ms, [*map(bytes, blocking.keys(command))], [*map(bytes, command)])
+
+
 @command.derived
 def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
     """REDAN.WAIT, for each blocking command. It always writes, because blocked clients are replicated state."""
@@ -137,13 +151,11 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         spec = table.spec_for(command)
         reply = context.delegate(spec, command)
         if not is_null(reply) or blocked_request_ids.is_answered(context, command):
+            if name.endswith(OFFERED):
+                waits.keep(Given(context.index, context.clock.stamp_ms, _wait_of(context, spec, args), reply))
             waits.on_end(name, reply)
             return reply
-        blocking = spec.blocking
-        assert blocking is not None
-        now_ms, timeout_ms = context.clock.now_ms, blocking.timeout_ms(command)
-        due_ms = now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
-        waits.add(Wait(name, context.db.index, due_ms, [*map(bytes, blocking.keys(command))], [*map(bytes, command)]))
+        waits.add(_wait_of(context, spec, args))
         return WAITS
 
     return [
@@ -181,6 +193,34 @@ def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     return OK
 
 
+def _put_back(table: CommandTable, context: Context, given: Given) -> bool:
+    """Put back the elements of a reply, in their database, which stays selected. Return False if that cannot be."""
+    blocking = table.spec_for(given.wait.command).blocking
+    if blocking is None or blocking.give_back is None or not _is_here(table, context, given.wait.command):
+        return False
+    context.tables.of(BlockedClientTable).on_take_back(given.wait.name)
+    context.db = context.databases[given.wait.db]
+    # If the key has another type by now, there is nowhere to put the elements.
+    with suppress(WrongType):
+        blocking.give_back(context, given.wait.command, given.reply)
+    return True
+
+
+@command.internal(SEND_OFFER, 2, "write", level=4)
+def send_offer(context: Context, args: Args) -> Reply:
+    """End an offer, and return whether it existed."""
+    return int(context.tables.of(BlockedClientTable).take_offer(args[1]) is not None)
+
+
+@command.internal(RETURN_OFFER, 2, "write", level=4, with_table=True)
+def return_offer(table: CommandTable, context: Context, args: Args) -> Reply:
+    """End an offer and put its elements back; return whether that is left to the caller."""
+    given, selected = context.tables.of(BlockedClientTable).take_offer(args[1]), context.db
+    is_left = given is not None and not _put_back(table, context, given)
+    context.db = selected
+    return int(is_left)
+
+
 @command.internal(UNWAIT_NODE, 3, "write", level=2, with_table=True)
 def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     """End the waits of a node that is gone, and put back the elements that it can no longer deliver."""
@@ -188,14 +228,7 @@ def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     waits.leave(args[1])
     selected = context.db
     for given in waits.take_given(args[1], int(args[2])):
-        blocking = table.spec_for(given.wait.command).blocking
-        if blocking is None or blocking.give_back is None or not _is_here(table, context, given.wait.command):
-            continue
-        waits.on_take_back(given.wait.name)
-        context.db = context.databases[given.wait.db]
-        # If the key has another type by now, there is nowhere to put the elements.
-        with suppress(WrongType):
-            blocking.give_back(context, given.wait.command, given.reply)
+        _put_back(table, context, given)
     # Before this level, followers ran the rest of the entry in the last wait's database. Such entries replay so.
     if context.tables.level >= LEVEL_3:
         context.db = selected

@@ -1,10 +1,10 @@
-"""The internal command that raises the cluster's feature level (replication/feature_level).
+"""The internal commands that record what all members support: a feature level, and a number of databases.
 
 In the log: REDAN.NEEDS.NEWER.VERSION 2, REDAN.NEEDS.NEWER.VERSION.3 3, and so on. Each level has its own name, which
 older releases do not know. An older release therefore stops at that entry and prints the name, instead of applying the
-later entries differently.
+later entries differently. REDAN.DATABASES <count> sets state_machine/tables/databases.
 
-Leaves to the caller: checking that every member supports the level (cluster/feature_level).
+Leaves to the caller: checking that every member supports the level and has the databases (cluster/feature_level).
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.databases import DatabaseCount
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL
 
 RAISE: Final = b"REDAN.NEEDS.NEWER.VERSION"
+DATABASES: Final = b"REDAN.DATABASES"
 FIRST_RAISED_LEVEL: Final = 2
 
 command = CommandGroup()
@@ -37,3 +39,11 @@ def _raise_level(context: Context, args: Args) -> Reply:
 # A single node runs it before it serves clients, hence "loading".
 for _level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1):
     command.internal(raising(_level)[0], 2, "write loading", level=1)(_raise_level)
+
+
+# Level 1, because it follows the command that raises the level to 4 in the same entry.
+@command.internal(DATABASES, 2, "write loading", level=1)
+def _set_databases(context: Context, args: Args) -> Reply:
+    assert context.tables.level >= LEVEL_4
+    context.tables.of(DatabaseCount).value = int(args[1])
+    return OK

@@ -2,8 +2,9 @@
 
 In the log: REDAN.ONCE <id> <command> …, one RESP array. The name is REDAN.ONCE.GROWING if the command may need memory,
 so that it is refused in advance at maxmemory. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never enters the log:
-the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>, and with shards <slot>. The
-gRPC and HTTP APIs build these commands from calls with a request id.
+the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>, and with shards <slot>. A
+Txn with a read such as DBSIZE runs in that way too, because each node would otherwise remember another reply. The gRPC
+and HTTP APIs build these commands from calls with a request id.
 
 Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
 even an error, except the refusal during a move of slots. Otherwise the first reply is returned and nothing changes.
@@ -25,6 +26,7 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, digest_of, encode_kept_reply
 from kvservice.state_machine.tables.shards import ShardTable
+from replication.feature_level import LEVEL_4
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -36,10 +38,13 @@ COMMAND_AT: Final = 2
 command = CommandGroup()
 
 
-def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
-    """Wrap ``command`` so that it runs once for a request id."""
-    name = _NAMES.scripted if spec.is_script else GROWING if spec.deny_oom else ONCE
-    return [name, request_id, *command]
+def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
+    """Wrap a valid ``command`` so that it runs once for a request id."""
+    spec = table.spec_for(command)
+    inside = [] if spec.inside is None else spec.inside(command)
+    if spec.is_script or any(table.spec_for(each).reads_node_state for each in inside):
+        return [_NAMES.scripted, request_id, *command]
+    return [GROWING if spec.deny_oom else ONCE, request_id, *command]
 
 
 @command.internal(ANSWER, -4, "write", level=2)
@@ -63,6 +68,11 @@ def _remember_unless_refused(context: Context, spec: CommandSpec, args: Args, ar
         context.once.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
 
 
+def _for_digest(spec: CommandSpec, reply: Reply) -> Reply:
+    """Keep the reply of a transaction out of the digest, because it includes reads."""
+    return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
+
+
 def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
     """Return the errors after which Lua has changed nothing. A script may have written before NotWithShards."""
     return (NotAppliedError, ScriptStopped, *([NotWithShards] if spec.name.startswith("function|") else []))
@@ -84,12 +94,12 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         spec, command = inner(args)
         request_id, arguments = args[1], digest(context, spec, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
-            return first[0]
+            return _for_digest(spec, first[0]) if context.tables.level >= LEVEL_4 else first[0]
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
             reply = context.call(command)
         _remember_unless_refused(context, spec, args, arguments, reply)
-        return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
+        return _for_digest(spec, reply)
 
     def run_scripted(context: Context, args: Args) -> Several:
         spec, command = inner(args)

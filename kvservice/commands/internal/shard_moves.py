@@ -2,8 +2,9 @@
 
 In the source's log, and in between in the target's:
 
-    REDAN.SHARD.GIVE <target> <goal version> <is first> <slots>
-        gives up the slots, and moves their content into the outbox. Answers their new epoch
+    REDAN.SHARD.GIVE <target> <goal version> <is first> <slots> [<digests of the target's scripts>]
+        gives up the slots, and moves their content into the outbox. Answers their new epoch. The digests, separated
+        by spaces, need feature level 4
     REDAN.SHARD.PART <source> <target> <epoch> <slots> <time of GIVE> <checksum> <place> <count> <chunk>
         adds a chunk to the source's inbox; the last one loads the parcel. Answers a word, and the entry's timestamp:
         MORE, TAKEN, AGAIN (begin at place 0), or EARLY (send this chunk again)
@@ -56,7 +57,7 @@ def _ask(context: Context, _args: Args) -> Reply:
     return [table.number, goal_version, context.tables.level, int(table.has_slots), context.clock.stamp_ms]
 
 
-@command.internal(GIVE, 5, "write", level=3, with_table=True)
+@command.internal(GIVE, -5, "write", level=3, with_table=True)
 def _give(commands: CommandTable, context: Context, args: Args) -> Reply:
     table, target, slots = context.tables.of(ShardTable), int(args[1]), unpack_slots(args[4])
     plan, owned = table.plan, table.owned
@@ -67,10 +68,18 @@ def _give(commands: CommandTable, context: Context, args: Args) -> Reply:
     if not slots or target == table.number or not all(owned[slot] and plan.goal[slot] == target for slot in slots):
         raise PlanRefused(f"the plan does not move these slots from here to shard {target}")
     context.expect(LONG)
+    known_scripts = frozenset(bytes(args[5]).split()) if len(args) > 5 else None
     _end_uses(commands, context, frozenset(slots))
-    chunks = parcels.take_out(context, slots, is_first=args[3] == b"1")
+    chunks, live = parcels.pack(context, slots, known_scripts, is_first=args[3] == b"1")
     epoch = max([table.epochs[slot] for slot in slots]) + 1
-    table.give(Parcel(target, epoch, slots, context.clock.stamp_ms, _checksum_of(chunks), chunks))
+    parcel = Parcel(target, epoch, slots, context.clock.stamp_ms, _checksum_of(chunks), chunks)
+    try:
+        parcels.remove(context, slots, live)
+    except Exception:
+        # The next attempt would pack only the keys that are left.
+        table.give(parcel)
+        raise
+    table.give(parcel)
     return epoch
 
 

@@ -27,6 +27,7 @@ from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
+from replication.feature_level import LEVEL_4
 
 EXEC: Final = Variants(b"REDAN.EXEC")
 WATCH: Final = b"REDAN.WATCH"
@@ -113,7 +114,7 @@ def watch_more(context: Context, args: Args) -> Reply:
 @command.internal(UNWATCH, -2, "write", level=2)
 def unwatch(context: Context, args: Args) -> Reply:
     """End watches."""
-    context.tables.of(WatchTable).forget(args[1:])
+    context.tables.of(WatchTable).forget(dict.fromkeys(args[1:]) if context.tables.level >= LEVEL_4 else args[1:])
     return OK
 
 

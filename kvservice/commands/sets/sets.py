@@ -142,6 +142,7 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
 
 @command(
     "srandmember key:0 [count:integer@2.6.0]", "readonly", keys="RO access", since="1.0.0", level=2,
+    reads_node_state=True,
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def srandmember(ctx: Context, args: Args) -> Reply:

@@ -30,6 +30,7 @@ command = CommandGroup("sorted-set")
 
 @command(
     "zrandmember key:0 [options(count:integer [WITHSCORES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    reads_node_state=True,
     complexity="O(N) where N is the number of members returned", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def zrandmember(ctx: Context, args: Args) -> Reply:

@@ -38,6 +38,8 @@ from kvservice.commands.internal.blocked_clients import (
     GIVE_BACK,
     LOOK,
     PREFIX,
+    RETURN_OFFER,
+    SEND_OFFER,
     UNWAIT,
     UNWAIT_NODE,
     WAITS,
@@ -54,7 +56,16 @@ from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, Place, is_null
+from kvservice.state_machine.tables.blocked_clients import (
+    LEFT,
+    NEVER_MS,
+    OFFERED,
+    ONCE,
+    BlockedClientTable,
+    Place,
+    is_null,
+)
+from replication.feature_level import LEVEL_4
 
 RETRY_SECONDS: Final = 0.05
 """The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
@@ -241,11 +252,18 @@ class BlockedClients:
     def _send(self, client: BlockedClient) -> None:
         """Send the command under a new name. The time that the client has already waited counts toward its timeout."""
         client.name = self._ids.new_name()
+        if self._is_offered(client):
+            client.name = client.session.offer = client.name + OFFERED
         client.is_in_log, client.snapshots = False, 0
         self._clients[client.name] = client
         waited_ms = int((self._timers.now() - client.since_s) * 1000)
         command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
         self._ask_for(client, command, partial(self._leader_replied, client.name))
+
+    def _is_offered(self, client: BlockedClient) -> bool:
+        blocking = client.spec.blocking
+        takes = blocking is not None and blocking.give_back is not None
+        return takes and client.session.offers_pops and self._machine.level >= LEVEL_4
 
     def _ask_for(self, client: BlockedClient, command: Args, answered: Callable[[list[Reply]], None]) -> None:
         caller = self._internal.new_session(client.session.db)
@@ -377,18 +395,37 @@ class BlockedClients:
         """Push back what a command has popped for a client that has gone. A unique name makes it safe to retry."""
         if not self.has_popped(args, reply):
             return
-        command = [GIVE_BACK, encode_replies([reply]), *args]
-        spec = self._machine.table.find_any(GIVE_BACK)
-        assert spec is not None
+        if name.endswith(OFFERED):
+
+            def returned(is_left: bool) -> None:
+                if is_left:
+                    self.give_back(self._ids.new_name(), db, args, reply)
+
+            self._ask_once(name, 0, [RETURN_OFFER, name], returned)
+        else:
+            self._ask_once(name, db, [GIVE_BACK, encode_replies([reply]), *args], lambda _is_one: None)
+
+    def send_offer(self, name: bytes, decided: Callable[[bool], None]) -> None:
+        """Log that an offered reply is sent. ``decided`` gets False if its elements have been put back meanwhile."""
+        if name:
+            self._ask_once(name, 0, [SEND_OFFER, name], decided)
+        else:
+            decided(True)
+
+    def _ask_once(self, request_id: bytes, db: int, command: Args, then: Callable[[bool], None]) -> None:
+        """Send a command until it is answered, and pass on whether the reply is 1."""
 
         def answered(replies: list[Reply]) -> None:
             if isinstance(replies[0], ErrorReply):
-                self._timers.after(RETRY_SECONDS, partial(self.give_back, name, db, args, reply))
+                self._timers.after(RETRY_SECONDS, partial(self._ask_once, request_id, db, command, then))
+            else:
+                self._timers.soon(partial(then, replies[0] == 1))
 
-        # The key may be on another shard.
         caller = self._internal.new_session(db)
-        caller.routing = Routing.RELAYED
-        self._internal.ask(db, [request_ids.wrapped(name, spec, command)], answered, caller)
+        if command[0] == GIVE_BACK:
+            # The key may be on another shard.
+            caller.routing = Routing.RELAYED
+        self._internal.ask(db, [request_ids.wrapped(self._machine.table, request_id, command)], answered, caller)
 
     def _refused(self, name: bytes) -> None:
         """Handle a wait that ``_resolve_doubt`` did not find: the command was lost, or a snapshot hides its end."""
@@ -427,8 +464,8 @@ class BlockedClients:
             self._end_incarnation(incarnation, index)
 
     def end_all(self) -> None:
-        """End all waits of this node, which is about to stop. Nothing that its clients were served is pushed back."""
-        if self._clients or self._has_begun_pops:
+        """End all waits of this node, which is about to stop. Of what was served, only offers are pushed back."""
+        if self._clients or self._has_begun_pops or self._table.offer_count:
             self._end_incarnation(self._ids.incarnation, NEVER_MS)
 
     def _end_incarnation(self, incarnation: bytes, index: int) -> None:

@@ -21,17 +21,17 @@ from kvservice.dispatch.admission import ANSWERED, QUEUED_BYTES_MAX, answered, p
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.plain_port import refusal_in_transaction
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.encoding import encode_command, encode_resp2
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import NAME_OF, Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
 from kvservice.state_machine.slot_check import slot_of_command
-from replication.feature_level import NEWEST_LEVEL
 
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """The spec and the arguments to run, and the error if the command is refused."""
@@ -156,7 +156,7 @@ class Transactions:
         internal_spec = table.find_any(name)
         assert internal_spec is not None
         # A shape does not show options, so it needs the highest level that they could.
-        level = max([internal_spec.level, *(NEWEST_LEVEL if spec.find_level else spec.level for spec in specs)])
+        level = max([internal_spec.level, *(spec.level_of_any_call for spec in specs)])
         answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
         shape = Shape(name, internal_spec, level, answered(cast("Reply", answers)))
         if len(inside) <= SHAPE_COMMANDS_MAX:
@@ -230,6 +230,10 @@ class Transactions:
         if error is None and transaction is not None and session.forbids is not None:
             # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
+        has_shards = self._replica.machine.shards.owned is not None and session.routing is Routing.RELAYED
+        if error is None and transaction is not None and has_shards:
+            # So may the rules of shards.
+            error = next(filter(None, map(refusal_in_transaction, transaction.specs)), None)
         if error is not None:
             self.end(session)
             # Redis shows an EXEC even if it is refused, because it ends the transaction.
@@ -329,8 +333,7 @@ class MixedTransaction:
 
     def _is_valid_select(self, spec: CommandSpec, args: Args) -> bool:
         """Return whether a command selects an existing database, in which the data commands after it must run."""
-        databases = len(self._call.node.machine.databases)
-        return spec.name == "select" and args[1].isdigit() and int(args[1]) < databases
+        return spec.name == "select" and args[1].isdigit() and self._call.node.machine.context.may_select(int(args[1]))
 
     def _data_replied(self, replies: list[Reply]) -> None:
         [reply] = replies

@@ -86,7 +86,8 @@ class ClientWatches:
         if self._is_in_flight or not self._unneeded:
             return
         self._is_in_flight = True
-        names, self._unneeded = self._unneeded, []
+        # Below feature level 4, a name that comes twice makes the command fail.
+        names, self._unneeded = [*dict.fromkeys(self._unneeded)], []
 
         def answered(replies: list[Reply]) -> None:
             self._is_in_flight = False

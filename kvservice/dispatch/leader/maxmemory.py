@@ -21,19 +21,22 @@ from time import perf_counter, time_ns
 from typing import Final
 
 from kvservice.commands.internal.notifications import EVICT, EVICT_IF
+from kvservice.commands.internal.request_ids import COMMAND_AT
+from kvservice.commands.internal.txn import TXN, compared_keys
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.leader.admitted_writes import bytes_of
 from kvservice.dispatch.replica import Replica
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from replication.feature_level import LEVEL_3
 
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
 EVICTION_FACTOR: Final = 2
+TXN_NAME: Final = TXN.writing.decode().lower()
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
 
 
@@ -198,12 +201,21 @@ class MemoryLimit:
             self._replica.timers.after(0.0, self._shrink)
 
     def _touch(self, call: Call) -> None:
-        if call.session.no_touch:
+        if not call.session.no_touch:
+            now_ms = self._now_ms()
+            for spec, args in zip(call.specs, call.commands, strict=True):
+                self._touch_keys(call.db, spec, args, now_ms)
+
+    def _touch_keys(self, db: int, spec: CommandSpec, args: Args, now_ms: int) -> None:
+        """Record the use of a command's keys. A script uses none itself; the commands that it calls come here."""
+        if spec.take_apart is None:
+            if spec.touches_keys and not spec.is_script and (keys := spec.keys_of(args)):
+                self._evictor.touch(db, keys, now_ms)
             return
-        now_ms = self._now_ms()
-        for spec, args in zip(call.specs, call.commands, strict=True):
-            if not spec.touches_keys:
-                continue
-            keys = spec.keys_of(args)
-            if keys:
-                self._evictor.touch(call.db, keys, now_ms)
+        if spec.name.startswith(TXN_NAME):
+            self._evictor.touch(db, compared_keys(args), now_ms)
+        for inner in [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args):
+            if (inner_spec := self._replica.table.spec_for(inner)).name == "select":
+                db = int(inner[1])
+            else:
+                self._touch_keys(db, inner_spec, inner, now_ms)

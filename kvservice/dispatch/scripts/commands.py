@@ -30,6 +30,7 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from persistence.compiled import load
+from replication.feature_level import LEVEL_4
 
 _compiled: Final = load("kvservice.dispatch.scripts.commands_compiled")
 
@@ -206,7 +207,9 @@ class ScriptCommands:
         if spec.name in OF_ALL_KEYS:
             return NotWithShards(f"with shards, {spec.name.upper()} would reach only one of them; send it by itself")
         try:
-            if slot_of_command(spec, args) in (NO_SLOT, self._slot):
+            # A write will be logged, and must then pass the check of the log's level too.
+            slot, level = slot_of_command(spec, args), self._draft.context.tables.level
+            if slot in (NO_SLOT, self._slot) and (level >= LEVEL_4 or slot_of_command(spec, args, level) == slot):
                 return None
         except CrossSlot:
             pass

@@ -6,6 +6,7 @@ It also serves SCRIPT KILL and FUNCTION STATS, which a follower passes to the le
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Final, Protocol, cast
 
@@ -112,10 +113,15 @@ class ScriptHost:
             self._replica.admitted_writes.reserve(self._replica.router.open_batch(), added_bytes)
 
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
-        """Return what tells MONITOR and client tracking of a script's commands; None if neither needs them."""
-        return partial(self._observe, session) if self._monitors.sessions or session.on_script_reads else None
+        """Return what tells MONITOR, client tracking and eviction of a script's commands; None if none needs them."""
+        is_observed = self._monitors.sessions or session.on_script_reads or self._replica.runner.touch is not None
+        return partial(self._observe, session) if is_observed else None
 
     def _observe(self, session: Session, db: int, spec: CommandSpec, args: Args) -> None:
+        if (touch := self._replica.runner.touch) is not None:
+            # A malformed command has failed, and has used no key.
+            with suppress(RequestError):
+                touch(Call(session, db, [spec], [args], 0, spec))
         if self._monitors.sessions:
             self._monitors.note_of_script(db, spec, args)
         if session.on_script_reads is not None:

@@ -24,7 +24,7 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
-from kvservice.errors import RedanError, RequestError
+from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -132,7 +132,8 @@ class ScriptRuns:
         if self._shards.owned is not None:
             # The log would refuse these writes too, but only after the client has been told that they were done.
             try:
-                slot = max(checked_slot(self._shards, spec, args), NO_SLOT if slot is None else slot)
+                own_slot = checked_slot(self._shards, spec, args, self._machine.tables.level)
+                slot = max(own_slot, NO_SLOT if slot is None else slot)
             except RedanError as error:
                 self._stats.rejected(spec, error)
                 return ErrorReply(error)
@@ -182,6 +183,9 @@ class ScriptRuns:
             if spec.name == "select":
                 db = int(args[1])
                 several.replies.append(OK)
+            elif spec.inside is not None and spec.deny_oom and self.commands.is_short_of_memory:
+                # A Txn with a request id: the flags of its wrapper did not let admission check the memory.
+                several.replies.append(ErrorReply(OutOfMemory()))
             else:
                 several.replies.append(self._run(call, db, spec, args, slot))
             pause()

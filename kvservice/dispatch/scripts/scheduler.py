@@ -266,6 +266,9 @@ class ScriptScheduler:
         self._running = None
         self._host.set_busy(False)
         self._requeue_rest(batch)
+        if (touch := self._runner.touch) is not None:
+            for call in batch.calls:
+                touch(call)
         reports = () if self._reads is None else self._reads.reports()
         self._reads = None
         entry = self._draft.finish()

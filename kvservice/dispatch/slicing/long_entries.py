@@ -64,6 +64,8 @@ class LongEntries:
 
     def abandon(self) -> None:
         """Stop applying the entry. The machine must not be used again."""
+        if self._machine.is_paused:
+            self._machine.set_paused(False)
         self._slices.abandon()
 
     @property
@@ -86,9 +88,9 @@ class LongEntries:
             # Long reads that started earlier run during the pause. They must find the machine as it is between
             # entries, and they overwrite the selected database, the read time and the reply budget.
             db, reply_bytes_left = context.db, machine.replies.left
-            machine.is_paused, context.applying = True, False
+            machine.set_paused(True)
             yield self.pause_seconds
-            machine.is_paused, context.applying = False, True
+            machine.set_paused(False)
             machine.begin_read(0)
             context.db, machine.replies.left = db, reply_bytes_left
             if not self._slices.resume():

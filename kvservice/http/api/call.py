@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from kvservice.commands.internal.txn import Comparison, composed
 from kvservice.dispatch.replica import Replica
-from kvservice.grpc.commands import succeeded
+from kvservice.grpc.commands import check_database, succeeded
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import ApiSession
-from kvservice.grpc.status import InvalidField
 from kvservice.health.monitor import Vitals
 from kvservice.http.api.decoding import IDEMPOTENCY_KEY
 from kvservice.protocol.reply import Reply
@@ -30,9 +29,7 @@ class Call:
 
     def select(self, db: int) -> None:
         """Select the database. Raises InvalidField, NoPermission."""
-        if db >= self.config.databases:
-            raise InvalidField("db", f"{db} is out of range, allowed are 0..{self.config.databases - 1}")
-        self.session.select(db)
+        self.session.select(check_database(db, self.replica.machine, "db"))
 
     def may(self, *command: bytes) -> bool:
         """Return whether the user may run a command, without adding an entry to ACL LOG."""

@@ -72,7 +72,7 @@ async def run_line(call: Call, body: LineRequest) -> LineResult:
     args = _arguments(body.line)
     if args[0].upper() == b"SELECT" and len(args) == 2:
         call.require(*args)
-        if not 0 <= (db := integer(args[1])) < call.config.databases:
+        if not call.replica.machine.context.may_select(db := integer(args[1])):
             raise RequestError("DB index is out of range")
         return LineResult("OK", False, db)
     call.select(body.db)

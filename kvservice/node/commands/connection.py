@@ -141,7 +141,7 @@ def is_printable(text: bytes) -> bool:
 def select(call: ServerCall, args: Args) -> Reply:
     """Chooses the database."""
     number = integer(args[1], NOT_AN_INTEGER)
-    if not 0 <= number < len(call.node.machine.databases):
+    if not call.node.machine.context.may_select(number):
         raise RequestError("DB index is out of range")
     call.session.db = number
     return OK

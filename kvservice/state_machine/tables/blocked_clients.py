@@ -16,6 +16,9 @@ answers the client. A change of leader therefore does not affect blocked clients
 A served reply is kept for a while. If the client's node turns out to have died before it could deliver the reply, the
 data is put back and goes to the next client in the queue.
 
+The client of another shard's node gets its reply only after a further round trip (shards/relayed). Such a reply is
+*offered*: it is kept until an entry says that it will be sent, and is put back if its node is gone before that.
+
 A wait with a request id is recorded when it is served or times out (commands/internal/blocked_request_ids). Retries of
 it that are also blocked then end with the same reply.
 
@@ -37,7 +40,7 @@ import google_crc32c
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.value_types import type_of
-from kvservice.protocol.reply import NULL_ARRAY, Reply, Status
+from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, digest_of
@@ -64,6 +67,9 @@ REFUSED_MAX: Final = 10_000
 
 ONCE: Final = b"REDAN.ONCE.WAITING."
 """The name prefix of blocking commands that carry a request id."""
+
+OFFERED: Final = b"+"
+"""The name suffix of waits whose replies are offered; from feature level 4 on."""
 
 Place = tuple[int, bytes]
 """Database and key."""
@@ -135,8 +141,10 @@ class BlockedClientTable:
         self._deadlines: list[tuple[int, bytes]] = []
         """A heap of deadlines. Entries of ended waits are removed lazily."""
         self._given: deque[Given] = deque()
+        self._offers: dict[bytes, Given] = {}
+        """By the name of the wait, in log order."""
         self.digest = 0
-        """Sum of the digests of all waits. Served replies enter the digest with the replies of their entry."""
+        """Sum of the digests of all waits and offers. Other replies enter the digest with those of their entry."""
         self.bytes_used = 0
         self.due_ms = NEVER_MS
         """The earliest deadline."""
@@ -336,7 +344,7 @@ class BlockedClientTable:
                     if type_of(value).type_name != blocking.type_name or is_null(reply := context.call(wait.command)):
                         continue
                     replies.append(reply)
-                    self._keep(Given(index, stamp_ms, wait, reply))
+                    self.keep(Given(index, stamp_ms, wait, reply))
                     self._end_with_repetitions(wait, reply)
         context.db = db
         given = self._given
@@ -364,9 +372,27 @@ class BlockedClientTable:
         context.db = db
         return replies
 
-    def _keep(self, given: Given) -> None:
-        self._given.append(given)
+    def keep(self, given: Given) -> None:
+        """Keep a reply for the case that it cannot be delivered."""
+        if given.wait.name.endswith(OFFERED) and not isinstance(given.reply, ErrorReply):
+            self._offers[given.wait.name] = given
+            self.digest += given.wait.digest
+        else:
+            self._given.append(given)
         self._count(given.wait, 1)
+
+    @property
+    def offer_count(self) -> int:
+        """The number of offered replies."""
+        return len(self._offers)
+
+    def take_offer(self, name: bytes) -> Given | None:
+        """Remove and return the offered reply of a wait, if there is one."""
+        given = self._offers.pop(name, None)
+        if given is not None:
+            self.digest -= given.wait.digest
+            self._count(given.wait, -1)
+        return given
 
     def _in_turn(self, place: Place) -> Iterator[Wait]:
         """Yield each wait on a key once, oldest first, while the caller serves and removes them."""
@@ -387,18 +413,19 @@ class BlockedClientTable:
 
     def given_to(self, name: bytes) -> Given | None:
         """Return the reply that a wait was served, if it is still kept."""
-        return next((given for given in self._given if given.wait.name == name), None)
+        return next((given for given in self._given if given.wait.name == name), self._offers.get(name))
 
     def take_given(self, life: bytes, index: int) -> list[Given]:
-        """Drop the kept replies of one node incarnation; return those served after entry ``index``, newest first.
+        """Drop the kept replies of one node incarnation; return the offers and those served after entry ``index``.
 
-        The caller puts their data back, and revokes these replies through ``on_take_back``.
+        The newest comes first. The caller puts their data back, and revokes these replies through ``on_take_back``.
         """
         gone = [given for given in self._given if given.wait.life == life]
         self._given = deque(given for given in self._given if given.wait.life != life)
         for given in gone:
             self._count(given.wait, -1)
-        return [given for given in reversed(gone) if given.entry > index]
+        offers = [*filter(None, map(self.take_offer, [name for name in self._offers if name.startswith(life)]))]
+        return sorted([*(given for given in gone if given.entry > index), *offers], key=lambda given: given.entry)[::-1]
 
     # -- snapshots and digest -----------------------------------------------------------------------------------------
 
@@ -409,7 +436,7 @@ class BlockedClientTable:
             + [*self._refused]
             + [
                 [given.entry, given.stamp_ms, _record_of(given.wait), encode_replies([given.reply])]
-                for given in self._given
+                for given in (*self._given, *self._offers.values())
             ]
         )
 
@@ -419,7 +446,7 @@ class BlockedClientTable:
             case bytes(name):
                 self._load_refused(name)
             case [int(index), int(stamp_ms), list(given_to), bytes(reply)]:
-                self._keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0]))
+                self.keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0]))
             case _:
                 wait = _wait_of(record)
                 if wait.name in self._waits:
@@ -430,7 +457,7 @@ class BlockedClientTable:
         """Replace the content with that of another table."""
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
         self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
-        self._deadlines, self.due_ms = other._deadlines, other.due_ms
+        self._deadlines, self.due_ms, self._offers = other._deadlines, other.due_ms, other._offers
         self.digest, self.bytes_used = other.digest, other.bytes_used
         self.on_use()
         self.on_due()

@@ -12,6 +12,7 @@ Guarantees: the same calls give the same content, order and digest on every node
 
 from __future__ import annotations
 
+from collections.abc import Container
 from hashlib import sha1
 from typing import Final, NamedTuple
 
@@ -114,7 +115,15 @@ class Scripts:
 
     def records(self) -> list[Record]:
         """Return all scripts, oldest first."""
-        return [(script.source, script.is_lasting) for script in self._scripts.values()]
+        return self.records_except(())
+
+    def records_except(self, digests: Container[bytes]) -> list[Record]:
+        """Return the scripts that have none of some digests, oldest first."""
+        return [(script.source, script.is_lasting) for name, script in self._scripts.items() if name not in digests]
+
+    def digests(self) -> list[bytes]:
+        """Return the digests of all scripts."""
+        return [*self._scripts]
 
     def load(self, record: Record) -> None:
         """Add a script of a snapshot."""

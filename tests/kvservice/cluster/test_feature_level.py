@@ -25,7 +25,8 @@ class Setting:
         self.bench = Bench()
         self.bench.machine.reported_level = OLDEST_LEVEL
         self.said = said
-        self.levels = Levels(self.bench.replica, lambda peer: self.said[peer])
+        self.databases: dict[str, int] = {}
+        self.levels = Levels(self.bench.replica, lambda peer: self.said[peer], lambda peer: self.databases.get(peer, 0))
         self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
     def check(self) -> list[bytes]:

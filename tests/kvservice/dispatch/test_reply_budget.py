@@ -97,7 +97,7 @@ def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
     whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
-    bench.replica.client.ask(0, [request_ids.wrapped(b"id", TABLE.spec_for(whole), whole)], replies.extend)
+    bench.replica.client.ask(0, [request_ids.wrapped(TABLE, b"id", whole)], replies.extend)
     bench.run(bench.peer(), "PING")
     assert replies == [[1, MB]]
     assert replayed(bench)[0].once.answers() == bench.machine.once.answers()

@@ -116,6 +116,7 @@ RIGHT: Final[dict[str, Message]] = {
     "RepairMembers": repair_pb2.RepairMembersRequest(trusted="n1"),
     "ListShards": shard_pb2.ListShardsRequest(),
     "PrepareShards": shard_pb2.PrepareShardsRequest(undo=True),
+    "ServeShard": shard_pb2.ServeShardRequest(),
     "PlanShards": shard_pb2.PlanShardsRequest(rebalance={"shards": 1}),
 }
 """By the name of the call."""

@@ -8,10 +8,11 @@ from typing import cast
 
 import pytest
 
+from kvservice.dispatch.key_upkeep import EXPIRE_KEYS
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
-from kvservice.process.housekeeping import EXPIRE_KEYS, REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
+from kvservice.process.housekeeping import REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
 from persistence.wal_stats import WalStats
 from replication.core.messages import EntryKind
 from tests.kvservice.fake_node import START_MS, Bench
@@ -126,7 +127,7 @@ def test_many_keys_that_are_due_at_once_go_in_slices(ticker: Ticker, monkeypatch
     bench = ticker.bench
     count = 5 * EXPIRE_KEYS
     bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(count)))
-    monkeypatch.setattr("kvservice.process.housekeeping.EXPIRE_SECONDS", 0.0)
+    monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
     for _ in range(4):
         ticker.tick()
         bench.commit()
@@ -165,7 +166,7 @@ def test_nothing_expires_while_something_forbids_it(ticker: Ticker, reason: str)
 def test_expiry_that_continues_in_a_later_turn_removes_no_key_of_a_paused_entry(ticker: Ticker, monkeypatch) -> None:
     bench, db = ticker.bench, ticker.bench.machine.databases[0]
     bench.run(bench.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
-    monkeypatch.setattr("kvservice.process.housekeeping.EXPIRE_SECONDS", 0.0)
+    monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
     ticker.tick(200)
     ticker.settle()
     ticker.tick()
@@ -321,8 +322,8 @@ def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkey
         limits.append(limit)
         return limit, len(limits) < 5
 
-    monkeypatch.setattr("kvservice.process.housekeeping.expire_slice", expire)
-    monkeypatch.setattr("kvservice.process.housekeeping.perf_counter_ns", lambda: next(clock))
+    monkeypatch.setattr("kvservice.dispatch.key_upkeep.expire_slice", expire)
+    ticker.housekeeping.upkeep.now_ns = lambda: next(clock)
     ticker.tick()
     ticker.bench.turn()
     assert limits[0] == EXPIRE_KEYS

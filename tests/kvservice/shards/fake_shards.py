@@ -13,6 +13,7 @@ from kvservice.shards.shards import Shards
 from kvservice.shards.transport import Receiver
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.shards import ShardTable
+from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.fake_node import Bench
 
 
@@ -48,7 +49,7 @@ class Node(Bench):
     def __init__(self, network: Network, number: int, cluster_id: str, address: str, **settings: object) -> None:
         self.network = network
         super().__init__(name=address.partition(":")[0], shard=number, home="a:1" if number else "", **settings)
-        self.machine.tables.of(FeatureLevel).raise_to(3)
+        self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.members = [MemberView(self.config.name, True, "", address)]
         self.replica.this_node.group = SimpleNamespace(cluster_id=cluster_id, members=lambda: self.members)
         self.node.leader_id = self.config.name

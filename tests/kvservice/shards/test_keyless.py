@@ -50,7 +50,7 @@ def test_a_flush_empties_all_shards(cluster, name):
 
 
 def test_a_flush_with_a_request_id_runs_once_on_each_shard(cluster):
-    client, flush = cluster.client(), wrapped(b"id", TABLE.by_name[b"FLUSHDB"], [b"FLUSHDB"])
+    client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     assert ask(client, *flush) == OK
     assert client("DBSIZE", "SET b 1") == [0, OK]
@@ -133,14 +133,14 @@ def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
     assert cluster.client()("MULTI", "DBSIZE", "SCRIPT FLUSH", "EXEC") == [OK, "ERR", "ERR", "EXECABORT"]
     client, flush = cluster.client(), txn.composed([], [TABLE.by_name[b"FLUSHDB"]], [[b"FLUSHDB"]], [])
     client.session.is_trusted = True
-    for command in flush, wrapped(b"id", TABLE.spec_for(flush), flush):
+    for command in flush, wrapped(TABLE, b"id", flush):
         assert b"send it by itself" in ask(client, *command).text
     direct = cluster.client(0, Routing.REDIRECTED)
     assert direct("CLIENT TRACKING ON", "MULTI", "DBSIZE", "EXEC") == [OK, OK, QUEUED, [0]]
 
 
 def test_nothing_is_refused_once_the_plan_is_done_although_a_copy_of_it_is_not(cluster):
-    client, flush = cluster.client(), wrapped(b"id", TABLE.by_name[b"FLUSHDB"], [b"FLUSHDB"])
+    client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
     cluster.by_number[1].replica.status.refusal = ShuttingDown()
     cluster.plan(b=2)

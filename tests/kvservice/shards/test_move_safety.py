@@ -143,7 +143,9 @@ def test_whatever_random_commands_have_built_arrives_unchanged(seed):
         apply(target, stamp_ms=stamp_ms)
         before = content(source)
         for giver, taker in ((source, target), (target, source)):
-            parcels.put_in(taker.context, parcels.take_out(giver.context, range(SLOTS), is_first=False), has_slots=True)
+            chunks, live = parcels.pack(giver.context, range(SLOTS), None, is_first=False)
+            parcels.remove(giver.context, range(SLOTS), live)
+            parcels.put_in(taker.context, chunks, has_slots=True)
             assert (content(giver), content(taker)) == ({}, before)
             check_accounting(taker)
 

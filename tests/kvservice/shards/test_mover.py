@@ -211,7 +211,7 @@ def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
         return frames_of_slot(db, slot, keys)
 
     with patch.object(parcels, "_frames_of_slot", fail_in_the_last_database), pytest.raises(KeyError):
-        parcels.take_out(source.machine.context, [SLOT], is_first=True)
+        parcels.pack(source.machine.context, [SLOT], None, is_first=True)
     assert (source.content(), source.machine.once.knows(b"id")) == (before, True)
     shards.finish()
     assert (target.content(), target.machine.once.knows(b"id")) == (before, True)

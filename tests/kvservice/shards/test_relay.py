@@ -372,7 +372,7 @@ def test_a_write_that_is_on_its_way_to_a_shard_when_that_retires_is_sent_again(c
 
 def test_a_request_id_is_applied_once_through_any_node_and_a_move(cluster: Cluster) -> None:
     table = cluster.home.machine.table
-    command = request_ids.wrapped(b"id", table.by_name[b"INCR"], [b"INCR", b"b"])
+    command = request_ids.wrapped(table, b"id", [b"INCR", b"b"])
     for number in range(3):
         client = cluster.client(number)
         client.session.is_trusted = True

@@ -120,7 +120,7 @@ def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
         assert answer(bench, peer, [b"MULTI"], call, [b"EXEC"]) == MOVED
         assert answer(bench, peer, txn.composed([], [spec], [], [call])) == MOVED
         if spec.is_write:
-            assert answer(bench, peer, wrapped(b"id", spec, call)) == MOVED
+            assert answer(bench, peer, wrapped(TABLE, b"id", call)) == MOVED
         if "noscript" not in spec.flags:
             in_script = answer(bench, peer, [b"EVAL", b"return redis.call(unpack(ARGV))", b"1", b"here", *call])
             assert in_script.text.startswith(b"ERR Script attempted to access keys that do not hash to the same slot")

@@ -38,7 +38,7 @@ class ExchangeResponse(_message.Message):
     def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ...) -> None: ...
 
 class Greeting(_message.Message):
-    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level", "resp_tls_address", "grpc_tls_address", "cluster_address", "cluster_tls_address")
+    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level", "resp_tls_address", "grpc_tls_address", "cluster_address", "cluster_tls_address", "databases")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +55,7 @@ class Greeting(_message.Message):
     GRPC_TLS_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TLS_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    DATABASES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     sender: str
     receiver: str
@@ -71,7 +72,8 @@ class Greeting(_message.Message):
     grpc_tls_address: str
     cluster_address: str
     cluster_tls_address: str
-    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ..., cluster_address: _Optional[str] = ..., cluster_tls_address: _Optional[str] = ...) -> None: ...
+    databases: int
+    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ..., cluster_address: _Optional[str] = ..., cluster_tls_address: _Optional[str] = ..., databases: _Optional[int] = ...) -> None: ...
 
 class StateDigest(_message.Message):
     __slots__ = ("index", "digest", "report", "containment")

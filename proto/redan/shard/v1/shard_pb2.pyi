@@ -140,3 +140,11 @@ class LargeSlot(_message.Message):
     bytes: int
     is_moved: bool
     def __init__(self, slot: _Optional[int] = ..., keys: _Optional[int] = ..., bytes: _Optional[int] = ..., is_moved: _Optional[bool] = ...) -> None: ...
+
+class ServeShardRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ServeShardResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

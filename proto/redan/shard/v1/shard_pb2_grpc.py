@@ -51,6 +51,11 @@ class ShardServiceStub:
                 request_serializer=redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsRequest.SerializeToString,
                 response_deserializer=redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsResponse.FromString,
                 _registered_method=True)
+        self.ServeShard = channel.unary_unary(
+                '/redan.shard.v1.ShardService/ServeShard',
+                request_serializer=redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardRequest.SerializeToString,
+                response_deserializer=redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardResponse.FromString,
+                _registered_method=True)
 
 
 class ShardServiceServicer:
@@ -80,6 +85,14 @@ class ShardServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ServeShard(self, request, context):
+        """Lets the shard of this node serve although it has reached no other shard since it started. This needs no other
+        shard. Fails with UNAVAILABLE if the node knows that its shard was replaced.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ShardServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -97,6 +110,11 @@ def add_ShardServiceServicer_to_server(servicer, server):
                     servicer.PlanShards,
                     request_deserializer=redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsRequest.FromString,
                     response_serializer=redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsResponse.SerializeToString,
+            ),
+            'ServeShard': grpc.unary_unary_rpc_method_handler(
+                    servicer.ServeShard,
+                    request_deserializer=redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardRequest.FromString,
+                    response_serializer=redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -182,6 +200,33 @@ class ShardService:
             '/redan.shard.v1.ShardService/PlanShards',
             redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsRequest.SerializeToString,
             redan_dot_shard_dot_v1_dot_shard__pb2.PlanShardsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ServeShard(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.shard.v1.ShardService/ServeShard',
+            redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardRequest.SerializeToString,
+            redan_dot_shard_dot_v1_dot_shard__pb2.ServeShardResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -11,7 +11,7 @@ from kvservice.keyspace.pausing import Sliced
 from kvservice.keyspace.values import cost_of, key_cost
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply
-from kvservice.state_machine.digest import _keys_at_level_2
+from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.structures import Stream
 from tests.harness.inprocess import START_MS, InProcess
@@ -198,4 +198,4 @@ def test_a_long_command_pauses(ours: InProcess, line: str) -> None:
 )
 def test_the_digest_reads_the_keys_that_the_release_finds_in_a_command(line: str, keys: list[bytes]) -> None:
     args = line.encode().split()
-    assert _keys_at_level_2(TABLE.spec_for(args), args) == keys
+    assert keys_at_level_2(TABLE.spec_for(args).keys_of, args) == keys

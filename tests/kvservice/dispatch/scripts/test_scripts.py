@@ -395,7 +395,7 @@ def test_a_killed_script_with_a_request_id_runs_when_it_comes_again() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     peer.is_trusted = True
-    script = wrapped(b"a", bench.machine.table.by_name[b"EVAL"], [b"EVAL", b"up", b"1", b"n"])
+    script = wrapped(bench.machine.table, b"a", [b"EVAL", b"up", b"1", b"n"])
     bench.connections.submit(peer, [script], None)
     bench.turn()
     bench.run(bench.peer(), "SCRIPT KILL")

@@ -27,9 +27,7 @@ class Replica:
     def run(self, line: str, request_id: str, db: int = 0) -> Reply:
         """Run a write as the node that proposed it; an error is an ErrorReply."""
         command = line.encode().split()
-        spec = TABLE.find(command[0])
-        assert spec is not None
-        args = wrapped(request_id.encode(), spec, command)
+        args = wrapped(TABLE, request_id.encode(), command)
         its_spec = TABLE.find_any(args[0])
         assert its_spec is not None
         self._begin(b"")
@@ -40,11 +38,9 @@ class Replica:
     def replay(self, line: str, request_id: str, db: int = 0) -> None:
         """Run a write as a node that reads it from the log."""
         command = line.encode().split()
-        spec = TABLE.find(command[0])
-        assert spec is not None
         self._begin(b"")
         selected = [[b"SELECT", b"%d" % db]] if db else []
-        self.machine.replay(encode_commands([*selected, wrapped(request_id.encode(), spec, command)]))
+        self.machine.replay(encode_commands([*selected, wrapped(TABLE, request_id.encode(), command)]))
         self.machine.end_entry()
 
     def _begin(self, payload: bytes) -> None:
@@ -195,7 +191,7 @@ def test_only_what_may_need_memory_is_refused_for_lack_of_it(line: str, name: by
     command = line.encode().split()
     spec = TABLE.find(command[0])
     assert spec is not None
-    args = wrapped(b"a", spec, command)
+    args = wrapped(TABLE, b"a", command)
     assert args[0] == name
     its_spec = TABLE.find_any(name)
     assert its_spec is not None

@@ -1,0 +1,96 @@
+"""The periodic work that changes a node's keys outside the log: it removes expired keys and shrinks the dicts of slots.
+
+Guarantees: nothing is changed while an entry is paused. Each call does bounded work. No command but DBSIZE can observe
+when expired keys are removed.
+Leaves to the caller: calling ``expire`` and ``measure_memory`` ten times a second (process/housekeeping).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter_ns
+from typing import Final
+
+from kvservice.dispatch.replica import Replica
+from kvservice.keyspace.expiry import expire_slice
+
+EXPIRE_KEYS: Final = 200
+"""Maximum keys removed between two reads of the clock: about 0.2 ms, unless their values are large."""
+EXPIRE_SLICE_NS: Final = 500_000
+"""If a slice takes longer than this, the following slices remove fewer keys."""
+EXPIRE_SECONDS: Final = 0.002
+"""Time for removal in one turn; more follows in the next turns of the loop until all is done."""
+
+
+class KeyUpkeep:
+    """Does this work on one node."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.now_ns: Callable[[], int] = perf_counter_ns
+        self.continue_later = replica.timers.soon
+        """The simulator sets these two, so that no run depends on a real clock."""
+        self._replica = replica
+        self._expire_keys = EXPIRE_KEYS
+        """Keys to remove per slice, adapted to the duration of the last slice."""
+
+    def expire(self) -> None:
+        """Advance the log's time if a key or field is due, and remove the keys that have expired by that time."""
+        replica = self._replica
+        if not self._may_expire:
+            return
+        if replica.machine.notifications.table.is_needed:
+            replica.active_expiry.tick()
+        else:
+            self._move_time_if_due()
+        self._remove_expired()
+        replica.field_expiry.tick()
+
+    def measure_memory(self) -> bool:
+        """Measure the next range of slots, and shrink their dicts if need be; return False if that must wait."""
+        machine = self._replica.machine
+        if not machine.is_paused:
+            machine.memory.refresh_range()
+        return not machine.is_paused
+
+    @property
+    def _may_expire(self) -> bool:
+        """Whether keys may be removed now. They may not while clients are paused, or an entry is half applied."""
+        replica = self._replica
+        is_paused = replica.pauses.is_paused or replica.machine.is_paused
+        return replica.status.refusal is None and replica.stats.is_expiring_actively and not is_paused
+
+    def _move_time_if_due(self) -> None:
+        """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
+        machine = self._replica.machine
+        now_ms = self._replica.runner.wall_clock_ms()
+        for database in machine.databases:
+            due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
+            if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
+                self._replica.router.move_time()
+                return
+
+    def _remove_expired(self) -> None:
+        """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
+        # An entry may have paused since the last turn. A later tick then removes the rest.
+        if not self._may_expire:
+            return
+        replica = self._replica
+        machine = replica.machine
+        started_ns = self.now_ns()
+        spent_ns = 0
+        while True:
+            until_ms = machine.notifications.local_expiry_until_ms
+            removed, has_more = expire_slice(machine.databases, until_ms, self._expire_keys)
+            replica.stats.expired_keys += removed + machine.notifications.take_expired()
+            before_ns, spent_ns = spent_ns, self.now_ns() - started_ns
+            slices = EXPIRE_SLICE_NS / (spent_ns - before_ns + 1)
+            self._expire_keys = max(1, min(EXPIRE_KEYS, int(self._expire_keys * min(2, slices)) + 1))
+            if not has_more:
+                replica.stats.expire_nanoseconds += spent_ns
+                return
+            if spent_ns > EXPIRE_SECONDS * 1e9:
+                replica.stats.expire_nanoseconds += spent_ns
+                replica.stats.expire_cuts += 1
+                replica.stats.latency.note("expire-cycle", spent_ns / 1e6)
+                self.continue_later(self._remove_expired)
+                return
