@@ -37,6 +37,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
+from kvservice.shards.fencing import ShardUnconfirmed
 from kvservice.snapshots.reload import Reload
 from kvservice.snapshots.scheduler import EVENT_LOOP
 from kvservice.snapshots.taking import Snapshots
@@ -261,8 +262,8 @@ class RaftGroup:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
-        if self.shard_refusal() is not None:
-            reasons.append("no plan for this shard")
+        if (refusal := self.shard_refusal()) is not None:
+            reasons.append("reaches no other shard" if type(refusal) is ShardUnconfirmed else "no plan for this shard")
         if not reasons and self._promotion is not None and self._promotion.is_awaited:
             reasons.append(AWAITING_PROMOTION)
         return reasons

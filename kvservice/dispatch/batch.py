@@ -19,13 +19,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from kvservice.dispatch.admission import ANSWERED, answered
+from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.dispatch.unfolding import unfolded
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.draft import DraftEntry
@@ -127,9 +127,9 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
     return again[::-1]
 
 
-def _kept(replies: list[Reply]) -> bytes | None:
+def _kept(replies: list[Reply], session: Session) -> bytes | None:
     """Return replies encoded for the log, or None if they are too long to be stored there."""
-    encoded = encode_replies(replies)
+    encoded = encode_for_peer(replies, session.address)
     return encoded if len(encoded) <= ANSWER_BYTES_MAX else None
 
 
@@ -272,7 +272,7 @@ class Batch:
                 if session.kind == "remote":
                     counts[session] = position = counts.get(session, -1) + 1
                     if (sent_as := session.sent_as_of(position)) is not None:
-                        self.place(sent_as, _kept(replies), 0)
+                        self.place(sent_as, _kept(replies, session), 0)
         if self.forwarded and self.db:
             self.select(0)
         for sender, batch_id, payload in self.forwarded:

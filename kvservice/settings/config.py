@@ -316,8 +316,8 @@ class Config(BaseModel):
     )  # fmt: skip
 
     databases: Whole = _memory(
-        16, "Number of databases that SELECT can choose from. Use a database only once every member has it.", ge=1,
-        le=1024,
+        16, "Number of databases that SELECT can choose from. A cluster offers as many as its member with the "
+        "fewest has.", ge=1, le=1024,
     )  # fmt: skip
     maxmemory: Size = _memory(
         0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",

@@ -13,9 +13,10 @@ from msgspec import msgpack
 
 from kvservice.dispatch.internal_client import OnReplies
 from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import OutcomeUnknownError, ShardUnreachable
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.table import Args
 from kvservice.shards.link import ANSWER, CALL, Link
 from kvservice.shards.links import Links
@@ -71,7 +72,7 @@ class Calls:
             raise ValueError("a call or its command is empty")
 
         def answer(replies: list[Reply]) -> None:
-            link.send(ANSWER, msgpack.encode((number, encode_replies(replies))))
+            link.send(ANSWER, msgpack.encode((number, encode_for_peer(replies, link.name))))
 
         if 0 <= db < len(self._replica.machine.databases):
             self._replica.client.ask(db, [*commands], answer)

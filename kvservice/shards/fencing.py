@@ -19,6 +19,7 @@ from typing import Final
 
 from kvservice.commands.internal.shard_copies import ADOPT
 from kvservice.dispatch.replica import Replica
+from kvservice.errors import ShardUnreachable
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
 from kvservice.shards.link import Link
@@ -28,6 +29,10 @@ START_TICKS_MAX: Final = 50
 """Longer than an attempt to reach a silent shard."""
 
 log = Log("shards")
+
+
+class ShardUnconfirmed(ShardUnreachable):
+    """The refusal of a node that cannot tell yet whether its shard was replaced."""
 
 
 class Fencing:

@@ -23,8 +23,9 @@ from typing import Final
 
 from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, ReplyTooLong, within
+from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, within
 from kvservice.dispatch.internal_client import OnReplies
+from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
 from kvservice.errors import (
     Busy,
     Moved,
@@ -36,10 +37,8 @@ from kvservice.errors import (
     Unblocked,
 )
 from kvservice.keyspace.slots import NO_SLOT
-from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from kvservice.shards import relay_messages as messages
@@ -50,12 +49,9 @@ from kvservice.state_machine.tables.users import UserTable
 
 TOO_LONG: Final = ErrorReply(
     ReplyTooLong(
-        "the command was executed, but its reply is too long or too deeply nested to be relayed; ask for less, or use "
-        "the cluster port"
+        "the command was executed, but its reply is too long to be relayed; ask for less, or use the cluster port"
     )
 )
-
-log = Log("shards")
 
 
 def watch_of(args: Args) -> bytes:
@@ -242,13 +238,7 @@ class Relayed:
             if isinstance(replies[at], ErrorReply):
                 # Not at once, because an entry may be being applied.
                 self._replica.timers.soon(partial(self._connections.watches.forget, name))
-        try:
-            encoded = encode_replies(replies)
-        except Exception as error:
-            # An entry may be being applied, which must not be interrupted.
-            log.error(Event.REPLY_FAILED, address=link.name, error=repr(error), exc_info=error)
-            encoded = encode_replies([TOO_LONG] * len(replies))
-        messages.send(link, messages.REPLY, messages.encode((number, encoded)))
+        messages.send(link, messages.REPLY, messages.encode((number, encode_for_peer(replies, link.name))))
 
     def _control_received(self, link: Link, payload: bytes) -> None:
         control, caller = messages.decode_control(payload), self._callers.get(link)

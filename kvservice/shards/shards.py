@@ -14,7 +14,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, RedanError, ShardUnreachable
 from kvservice.shards.calls import Calls
-from kvservice.shards.fencing import Fencing
+from kvservice.shards.fencing import Fencing, ShardUnconfirmed
 from kvservice.shards.link import Link
 from kvservice.shards.links import Links
 from kvservice.shards.mover import Mover
@@ -70,7 +70,7 @@ class Shards:
             "alone and serves only after `redan ctl shard adopt`"
         )
         self._starting = ShardUnreachable("the node has just started, and first tries to reach the other shards")
-        self._unconfirmed = ShardUnreachable(
+        self._unconfirmed = ShardUnconfirmed(
             f"shard {number} has started and reaches no other shard, so it cannot tell whether it was replaced. It "
             "serves once it reaches one. If you know that it was not replaced, run `redan ctl shard serve` against one "
             "of its nodes"

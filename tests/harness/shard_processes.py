@@ -19,7 +19,7 @@ import redis
 
 from kvservice.cli.program import run_command
 from kvservice.keyspace.slots import slot_of
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.released.programs import TODAY, Program
@@ -90,8 +90,9 @@ class ShardProcesses:
 
     def prepare(self) -> None:
         """Turn the rules of shards on."""
+        level = NEWEST_LEVEL if self._program is TODAY else LEVEL_3
         for node in self[0].running():
-            self[0].until(partial(node.has_said, "feature_level_reached", feature_level=NEWEST_LEVEL), "the level")
+            self[0].until(partial(node.has_said, "feature_level_reached", feature_level=level), "the level")
         self.shard_ctl("prepare")
         for node in self[0].running():
             wait_for_cluster_port(node)

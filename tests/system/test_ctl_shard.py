@@ -92,6 +92,18 @@ def test_a_new_shard_that_cannot_take_slots_is_refused(tmp_path, fault):
             assert home.client().dbsize() == 0
 
 
+def test_a_retired_shard_is_added_again_only_if_it_runs(tmp_path):
+    with ShardProcesses(tmp_path, shards=2) as cluster:
+        [other] = cluster[1].running()
+        cluster.shard_ctl("remove", "1")
+        other.kill()
+        assert "must be running and empty" in refusal(cluster, "add", "1")
+        assert (states(cluster), listed(cluster)["is_done"]) == (["active", "retired"], True)
+        other.start()
+        cluster.shard_ctl("add", "1")
+        assert states(cluster) == ["active", "active"]
+
+
 def test_a_plan_that_waits_says_why_and_can_be_stopped(tmp_path):
     with ShardProcesses(tmp_path, options=("--fsync", "os")) as cluster:
         cluster.prepare()

@@ -212,6 +212,21 @@ def test_files_that_share_a_slot_are_refused_before_anything_changes(
             assert "run SAVE on each primary" in refused(*folders)
 
 
+def test_an_import_warns_if_the_file_of_a_primary_is_left_out(node: Node, tmp_path: Path) -> None:
+    paths = []
+    for first, last in RANGES:
+        with redis_server(folder := tmp_path / str(first)) as primary:
+            keys = [key for number in range(600) if first <= slot_of(key := b"key:%d" % number) <= last]
+            primary("MSET", *(word for key in keys for word in (key, "v")))
+            primary("SAVE")
+        paths.append(folder / "dump.rdb")
+    whole, partial = (node.redan("import", *some, "--flush") for some in (paths, paths[::2]))
+    assert (whole.code, partial.code) == (0, 0)
+    assert "is missing" not in whole.said
+    first, last = map(int, re.search(r"no file has a key in the slots (\d+) to (\d+)", partial.said).groups())
+    assert first <= RANGES[1][0] < RANGES[1][1] <= last
+
+
 def test_commands_go_to_their_shards_unless_one_spans_slots(node: Node, shards: ShardProcesses, tmp_path: Path) -> None:
     keys, file = [shards.key_on(0), shards.key_on(1)], tmp_path / "a.aof"
     each = "SET {0} 1 PXAT 5; INCR {0}; PEXPIREAT {0} 4000000000000; SET {{{0}}}gone 1 PXAT 5"

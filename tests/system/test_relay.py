@@ -6,12 +6,14 @@ import threading
 from urllib.request import urlopen
 
 import grpc
+import pytest
 import redis
 
 from kvservice.protocol.encoding import encode_commands
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterNode
-from tests.harness.shard_processes import ShardProcesses
+from tests.harness.oracle import Connection
+from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.kvservice.http.api.calling import url_of
 
 KEYS = [f"key{number}" for number in range(40)]
@@ -182,3 +184,22 @@ def check_the_death_of_a_relaying_node(cluster: ShardProcesses) -> None:
     assert client.rpush(queue, "job") == 1
     # A push that overtakes the end of the wait in the log is popped, and put back.
     assert client.blpop([queue], 0)[1] == b"job"
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_job_that_was_offered_to_another_shard_is_not_lost_when_its_owner_ends(tmp_path, end):
+    with ShardProcesses(tmp_path, shards=2) as cluster:
+        (home, owner), key = cluster.nodes(), cluster.key_on(1).encode()
+        with home.connect() as worker, cluster_port_client(owner) as producer:
+            worker.sendall(encode_commands([[b"BLPOP", key, b"0"]]))
+            cluster[1].until(lambda: producer.info("clients")["total_blocking_keys"], "BLPOP to block")
+            home.pause()
+            producer.rpush(key, "job")
+            assert producer.llen(key) == 0
+            getattr(owner, end)()
+            home.resume()
+            owner.start()
+            # The owner may still have answered while it stopped.
+            is_delivered = Connection(worker).receive().endswith(b"job\r\n")
+        with cluster_port_client(owner) as client:
+            cluster[1].until(lambda: client.llen(key) == (not is_delivered), "the job to be in one place")

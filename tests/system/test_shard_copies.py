@@ -199,6 +199,20 @@ def test_a_recovered_shard_serves_once_it_is_adopted(cluster: ShardProcesses) ->
     assert sorted(keys_of(home)) == sorted(KEYS)
 
 
+def test_a_shard_that_starts_alone_serves_on_an_operators_word_or_with_another_shard(cluster: ShardProcesses) -> None:
+    (home, other), key = cluster.nodes(), cluster.key_on(1)
+    for way in ("operator", "another shard"):
+        home.kill()
+        other.kill()
+        other.launch()
+        until(lambda: "redan ctl shard serve" in str(answer_of(other, key)), "the refusal")
+        if way == "operator":
+            ctl(other, "serve")
+        else:
+            home.start()
+        until(lambda: answer_of(other, key) == KEYS[key.encode()], "the shard to serve")
+
+
 def answer_of(node: NodeProcess, key: str) -> object:
     node.read_addresses()
     try:

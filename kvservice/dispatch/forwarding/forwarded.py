@@ -24,12 +24,11 @@ from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG,
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import Busy, OutcomeUnknownError, RequestError
-from kvservice.observability.logs import Event, Log
+from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
+from kvservice.errors import Busy, RequestError
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
@@ -44,22 +43,9 @@ REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
 SHORT_BYTES_MAX: Final = 256
 """A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
 
-log = Log("forwarding")
-
 
 class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
     """The bytes of a call are not valid commands."""
-
-
-class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
-    """The command ran, and its reply does not fit into a message."""
-
-    grpc_status = "RESOURCE_EXHAUSTED"
-    reason = "REPLY_TOO_LARGE"
-    default_text = (
-        "the command was executed, but its reply is too long to be passed on by this node (output-buffer-bytes-max); "
-        "ask for less, or ask the leader"
-    )
 
 
 TOO_LONG: Final = ErrorReply(ReplyTooLong())
@@ -294,7 +280,7 @@ class ForwardedStream:
                 continue
             if call_id in self._long_answers:
                 replies = self._next_part(call_id, replies)
-            encoded = self._encoded(replies)
+            encoded = encode_for_peer(replies, self.peer)
             length += len(encoded)
             answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
         term = self.replica.status.node.term
@@ -329,14 +315,6 @@ class ForwardedStream:
         else:
             self.replica.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
         return part
-
-    def _encoded(self, replies: list[Reply]) -> bytes:
-        try:
-            return encode_replies(replies)
-        except Exception as error:
-            # If the stream ended over this, the other node would send a read again, with the same result.
-            log.error(Event.REPLY_FAILED, address=self.peer, error=repr(error), exc_info=error)
-            return encode_replies([TOO_LONG] * len(replies))
 
     def ended(self) -> None:
         """Handle the end of the stream, and drop all unsent replies."""

@@ -15,7 +15,7 @@ from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.peer_greeting import GreetingRefused, NodeIdentity
 from tests.kvservice.fake_node import Bench, resp
 
-RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION.{NEWEST_LEVEL} {NEWEST_LEVEL}")
+RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION.{NEWEST_LEVEL} {NEWEST_LEVEL}", "REDAN.DATABASES 16")
 
 
 class Setting:
@@ -51,6 +51,16 @@ def test_the_level_rises_once_when_the_last_member_has_said_that_it_can_read_it(
     assert setting.check() == [RAISED]
     setting.said["n2"] = OLDEST_LEVEL
     assert setting.check() == [RAISED], "it never falls"
+
+
+def test_the_number_of_databases_follows_the_fewest_that_a_member_has() -> None:
+    setting = Setting(n2=NEWEST_LEVEL, n3=NEWEST_LEVEL)
+    counts = []
+    for said in ({"n2": 8, "n3": 32}, {"n3": 32}, {"n2": 32, "n3": 32}, {"n2": 32, "n3": 4}):
+        setting.databases = said
+        setting.check()
+        counts.append(setting.bench.machine.context.database_count)
+    assert counts == [8, 8, 16, 4]
 
 
 def test_it_is_proposed_once_while_the_entry_is_on_its_way() -> None:

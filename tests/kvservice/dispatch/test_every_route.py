@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvservice.commands.internal import txn
+from kvservice.dispatch import batch
 from kvservice.gateway.gate import is_built
 from kvservice.grpc.request_ids import once
 from kvservice.keyspace.slots import SLOTS, slot_of
@@ -318,6 +319,8 @@ def test_an_extreme_reply_arrives_or_fails_only_its_call(source: bytes) -> None:
 
 def test_the_check_finds_a_reply_that_cannot_be_encoded_for_a_follower(monkeypatch) -> None:
     monkeypatch.setattr(reply_codec, "_FRAMES_MAX", 10_000)
+    check_extreme_reply(EXTREME_REPLIES[0], [Follower, Relay])
+    monkeypatch.setattr(batch, "encode_for_peer", lambda replies, _peer: reply_codec.encode_replies(replies))
     try:
         with pytest.raises(RecursionError):
             check_extreme_reply(EXTREME_REPLIES[0], [Follower])

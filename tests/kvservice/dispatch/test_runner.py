@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.core.messages import Entry, EntryKind
+from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.fake_node import START_MS, Bench, resp
 
 
@@ -156,3 +160,33 @@ def test_what_ran_is_told_to_who_tracks_use() -> None:
     bench.run(peer, "SET a 1", "GET a")
     bench.run(peer, "GET a")
     assert [command[0] for command in touched] == [b"SET", b"GET", b"GET"]
+
+
+@pytest.mark.parametrize(("level", "prefix"), [(NEWEST_LEVEL, "UNKNOWN"), (3, "ERR")])
+def test_a_write_that_a_bug_has_interrupted_is_not_reported_as_done(monkeypatch, level: int, prefix: str) -> None:
+    bench = Bench()
+    bench.machine.tables.of(FeatureLevel).raise_to(level)
+    bench.machine.on_defect = lambda _spec, _error: None
+    bench.run(bench.peer(), "SET a 1")
+    assert bench.machine.context.write_defect_ms == 0
+    monkeypatch.setattr("kvservice.keyspace.database.Database.expiry_of", lambda *_arguments: 1 / 0)
+    bench.run(bench.peer(), "PEXPIRETIME a")
+    assert bench.machine.context.write_defect_ms == 0
+    [reply] = bench.run(bench.peer(), "RENAME a b")
+    assert reply.text.decode().startswith(f"{prefix} internal error in 'rename'")
+    assert bench.machine.context.write_defect_ms == START_MS
+
+
+def test_no_key_can_be_changed_while_an_entry_is_paused() -> None:
+    bench = Bench()
+    bench.run(bench.peer(), "SET a 1 PX 10", "RPUSH l x")
+    machine, db = bench.machine, bench.machine.databases[0]
+    machine.set_paused(True)
+    with pytest.raises(AssertionError, match="while an entry is paused"):
+        expire_slice(machine.databases, START_MS + 20, 100)
+    with pytest.raises(AssertionError, match="while an entry is paused"):
+        db.remove(slot_of(b"l"), b"l")
+    assert db.key_count == 2
+    machine.set_paused(False)
+    db.remove(slot_of(b"l"), b"l")
+    assert db.key_count == 1

@@ -232,6 +232,19 @@ def test_stale_reads_are_answered_at_once_by_any_node_as_of_its_last_entry(wall_
     assert bench.node.log[-1].kind == EntryKind.COMMANDS, "no entry was asked for"
 
 
+@pytest.mark.parametrize("reads_at_once", [True, False])
+def test_a_read_behind_an_uncommitted_write_does_not_see_a_key_that_has_expired_since(reads_at_once: bool) -> None:
+    bench = leader_of_several()
+    bench.node.reads_at_once = reads_at_once
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
+    peer = bench.peer()
+    bench.run(peer, "SET k v PX 60")
+    bench.send(peer, "SET other 1")
+    bench.turn()
+    bench.node.now_ms += 75
+    assert bench.run(peer, "GET k") == [OK, None]
+
+
 def test_a_stale_read_does_not_overtake_a_write_of_its_caller() -> None:
     bench = leader_of_several(read_mode="stale")
     peer = bench.peer()

@@ -153,6 +153,19 @@ def test_sessions_and_job_queues_do_not_reach_the_python_connection(make_node, d
     assert node.bench.machine.databases[db].key_count == 1
 
 
+@pytest.mark.parametrize("level", [2, 3])
+def test_the_front_serves_the_commands_of_an_older_level_during_an_upgrade(make_node, level):
+    node = make_node(has_front=True, level=level)
+    client = node.connect()
+    assert node.ask(client, "HSET h f v", "LPUSH q a") == b":1\r\n:1\r\n"
+    assert client.connection.parsed_bytes == 0
+
+
+def test_the_front_serves_while_the_slow_log_is_off(make_node):
+    node = make_node(has_front=True, slowlog_log_slower_than=-1)
+    assert node.ask(node.connect(), "HSET h f v", "GET k", "SLOWLOG LEN") == b":1\r\n$-1\r\n:0\r\n"
+
+
 def test_the_slow_log_has_a_transaction_as_one_exec(make_node):
     node = make_node(has_front=True)
     client = node.connect()

@@ -5,8 +5,8 @@ import json
 import msgspec
 import pytest
 
+from kvservice.dispatch import replies_for_peers
 from kvservice.dispatch.clients import pubsub, tracking
-from kvservice.dispatch.forwarding import forwarded
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream, RemoteSession
 from kvservice.errors import RequestError
 from kvservice.gateway import connection as connection_module
@@ -185,6 +185,8 @@ def test_replies_that_pile_up_for_a_forwarded_call_are_counted_and_bounded():
 
 def test_a_reply_that_cannot_be_encoded_for_another_node_is_an_error(monkeypatch):
     _buffers, stream, session = forwarded_call(1)
-    monkeypatch.setattr(forwarded, "encode_replies", lambda r: no_memory() if r == [b"v"] else encode_replies(r))
+    monkeypatch.setattr(
+        replies_for_peers, "encode_replies", lambda r: no_memory() if r == [b"v"] else encode_replies(r)
+    )
     session.deliver([b"v"])
     assert [reply.cause.reason for reply in passed_on(stream)] == ["REPLY_TOO_LARGE"]

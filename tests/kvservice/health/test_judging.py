@@ -122,6 +122,8 @@ ALARMS = [
     ({"n2": Report(disk=DiskSpace(200, 999, 100))}, []),
     ({"n2": Report(disk=DiskSpace(199, 999, 100))}, ["The disk of n2 is nearly full"]),
     ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
+    ({"n2": Report(write_defect_s=NOW)}, ["A write has hit a bug"]),
+    ({"n2": Report(write_defect_s=int(NOW - DAY_SECONDS))}, []),
     ({"n2": ending("clients", 30.5)}, []),
     ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients expires in 29 days"]),
     ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has expired"]),

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvservice.commands.internal.shard_copies import ADOPT, VERSION_STEP
+from kvservice.errors import ShardUnreachable
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import OK
 from kvservice.state_machine.shard_plan import Plan
@@ -14,11 +15,11 @@ from tests.kvservice.shards.fake_shards import Network, Node
 
 
 @pytest.fixture
-def network() -> Network:
+def network(request: pytest.FixtureRequest) -> Network:
     """Shard 1 has the slot of the key k."""
     network = Network()
     network.prepare()
-    network.add(1, "one", "b:1")
+    network.add(1, "one", "b:1", **getattr(request, "param", {}))
     network.run(1)
     network.set_goal(bytes(slot == slot_of(b"k") for slot in range(SLOTS)), 0, 1)
     network.run(3)
@@ -73,14 +74,77 @@ def test_an_older_plan_does_not_stop_the_shard_that_was_adopted(network: Network
     assert one.say("SET k 2", 3) == one.say("SET k 3", 0.1) == [OK]
 
 
-@pytest.mark.parametrize("other", ["answers", "is silent", "is down"])
-def test_a_node_that_starts_serves_once_it_has_tried_the_other_shards(network: Network, other: str) -> None:
+def test_a_node_that_starts_serves_once_another_shard_has_answered(network: Network) -> None:
     one = network.nodes["b:1"]
-    if other == "is silent":
-        network.silent.add("a:1")
-    if other == "is down":
-        network.nodes.pop("a:1").shards.stop()
     restart(one)
     assert "has just started" in one.replica.status.refusal.text
-    network.run({"answers": 0, "is down": 0.1, "is silent": 3.2}[other])
+    network.settle()
     assert one.say("SET k 2", 0.1) == [OK]
+
+
+def restart_alone(network: Network, other: str = "is down") -> Node:
+    """Restart shard 1 while shard 0 is out of reach, and let it try that shard."""
+    if other == "is silent":
+        network.silent |= {"a:1", "b:1"}
+    else:
+        network.nodes.pop("a:1").shards.stop()
+    restart(network.nodes["b:1"])
+    network.run(4)
+    return network.nodes["b:1"]
+
+
+def bring_back_home(network: Network) -> None:
+    network.silent.clear()
+    if "a:1" not in network.nodes:
+        network.nodes["a:1"] = network.home
+        network.home.shards.start()
+    network.run(5)
+
+
+@pytest.mark.parametrize("other", ["is silent", "is down"])
+def test_a_shard_that_starts_and_reaches_no_other_takes_no_write_until_it_does(network: Network, other: str) -> None:
+    one = restart_alone(network, other)
+    [refusal] = texts(one.say("SET k 2", 5))
+    assert refusal.startswith("CLUSTERDOWN")
+    assert "redan ctl shard serve" in refusal
+    bring_back_home(network)
+    assert one.say("GET k", 0.1) == [b"1"]
+    assert one.say("SET k 3", 0.1) == [OK]
+
+
+def test_a_replaced_shard_that_starts_alone_never_takes_a_write(network: Network) -> None:
+    old = network.nodes["b:1"]
+    network.silent.add("a:1")
+    adopt(network.home, naming(old.table.plan, "new", 1))
+    restart_alone(network)
+    assert old.say("SET k 2", 5) != [OK]
+    bring_back_home(network)
+    assert "was replaced" in texts(old.say("SET k 2", 0.1))[0]
+    with pytest.raises(ShardUnreachable, match="was replaced"):
+        old.replica.this_node.confirm_shard()
+
+
+def test_an_operator_lets_a_shard_serve_alone(network: Network) -> None:
+    one = restart_alone(network)
+    one.replica.this_node.confirm_shard()
+    assert one.say("SET k 2", 0.1) == [OK]
+
+
+def test_a_node_that_restarts_into_a_serving_shard_needs_no_other_shard(network: Network) -> None:
+    network.nodes["b:1"].replica.this_node.has_serving_member = lambda: True
+    assert restart_alone(network).say("SET k 2", 0.1) == [OK]
+
+
+@pytest.mark.parametrize("network", [{"shard_waits_at_start": False}], indirect=True)
+def test_a_setting_lets_a_shard_serve_once_it_has_tried_the_others(network: Network) -> None:
+    assert restart_alone(network).say("SET k 2", 0.1) == [OK]
+
+
+def test_a_sole_shard_does_not_wait() -> None:
+    network = Network()
+    network.prepare()
+    network.add(1, "one", "b:1")
+    network.run(1)
+    network.nodes.pop("b:1").shards.stop()
+    restart(network.home)
+    assert network.home.say("SET k 1") == [OK]

@@ -14,7 +14,8 @@ from kvservice.protocol.session import Routing
 from kvservice.shards.relay_messages import REQUEST
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import script_digest
-from tests.kvservice.shards.test_relay import Cluster
+from tests.kvservice.shards.fake_shards import Network
+from tests.kvservice.shards.test_relay import Client, Cluster
 
 LIBRARY = b"#!lua name=l\nredis.register_function('f', function(keys) return keys[1] or 'none' end)"
 
@@ -139,6 +140,15 @@ def test_what_covers_one_shard_only_is_refused_on_the_plain_port(is_sharded):
     assert direct("CLIENT TRACKING ON", "MULTI", "DBSIZE", "EXEC") == [OK, OK, QUEUED, [0]]
 
 
+@pytest.mark.parametrize("line", ["DBSIZE", "FLUSHALL"])
+def test_a_transaction_that_was_queued_before_the_rules_of_shards_does_not_cover_one_shard_only(line):
+    network = Network()
+    client = Client(network.home, Routing.RELAYED)
+    assert client("SET a 1", "MULTI", line) == [OK, OK, QUEUED]
+    network.prepare()
+    assert client("EXEC", "GET a") == ["EXECABORT", b"1"]
+
+
 def test_nothing_is_refused_once_the_plan_is_done_although_a_copy_of_it_is_not(cluster):
     client, flush = cluster.client(), wrapped(TABLE, b"id", [b"FLUSHDB"])
     client.session.is_trusted = True
@@ -159,7 +169,7 @@ def test_a_request_id_does_not_remember_that_slots_were_moving(cluster):
     client = cluster.client(0, Routing.REDIRECTED)
     client.session.is_trusted = True
     commands = [[b"FLUSHDB"], [b"FUNCTION", b"LOAD", LIBRARY]]
-    commands = [wrapped(args[0], TABLE.spec_for(args), args) for args in commands]
+    commands = [wrapped(TABLE, args[0], args) for args in commands]
     cluster.by_number[2].replica.status.refusal = ShuttingDown()
     cluster.plan(a=2)
     assert [type(ask(client, *args).cause) for args in commands] == [NotWithShards] * 2

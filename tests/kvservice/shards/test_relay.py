@@ -20,6 +20,7 @@ from kvservice.shards import relay_messages
 from kvservice.shards.relay import Round
 from kvservice.shards.relay_messages import REPLY, REQUEST
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.scripts import script_digest
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from tests.kvservice.shards.fake_shards import Network, Node
 
@@ -223,6 +224,34 @@ def test_an_unused_watch_is_removed(cluster: Cluster, key: str, is_pipelined: bo
         cluster.settle()
     relay = cluster.home.shards.relay
     assert (cluster.count(WatchTable), relay._watch_links, relay._watch_slots) == ([0, 0, 0], {}, {})
+
+
+def test_a_pipelined_watch_is_ended_once(cluster: Cluster) -> None:
+    for node in cluster.by_number:
+        node.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
+    client = cluster.client()
+    for lines in (("WATCH b", "UNWATCH"), ("WATCH a", "UNWATCH"), ("WATCH b", "WATCH {b}2", "UNWATCH") * 2):
+        assert client(*lines, seconds=2) == [OK] * len(lines)
+    assert cluster.client(1)("WATCH b") == [OK]
+    [(name, *_rest)] = cluster.by_number[1].machine.tables.of(WatchTable).records()
+    assert cluster.by_number[1].ask(b"REDAN.UNWATCH", name, name) == OK
+    assert cluster.count(WatchTable) == [0, 0, 0]
+
+
+def test_a_script_follows_its_slot_to_a_shard_that_has_slots_already(cluster: Cluster) -> None:
+    client, source = cluster.client(), "return(redis.call('INCR',KEYS[1]))"
+    assert client(f"EVAL {source} 1 b") == [1]
+    cluster.move(b=2)
+    digest = script_digest(source.encode()).decode()
+    assert client("MULTI", f"EVALSHA {digest} 1 b", "INCR {b}2", "EXEC")[-1] == [2, 1]
+
+
+def test_the_destination_of_sort_may_be_named_like_an_option(cluster: Cluster) -> None:
+    client = cluster.client()
+    assert client("RPUSH {by}l 2 1", "SORT {by}l STORE by STORE far", "EXISTS far") == [2, "CROSSSLOT", 0]
+    script = "return(redis.call('SORT',KEYS[1],'STORE','store','ALPHA'))"
+    replies = client("RPUSH {store}l b a", f"EVAL {script} 1 {{store}}l", "LRANGE store 0 -1")
+    assert replies == [2, 2, [b"a", b"b"]]
 
 
 def test_a_blocked_client_waits_anew_wherever_its_slot_goes() -> None:

@@ -20,6 +20,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.state_machine.draft import Draft
+from kvservice.state_machine.tables.blocked_clients import OFFERED
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
@@ -158,8 +159,11 @@ class Entries:
         self._count += 1
         return b"%d" % self._count
 
-    def _new_name(self, known):
-        known.append(self.pick(LIVES) + self._unique())
+    def _offered(self):
+        return self._recent([name for name in self._waits if name.endswith(OFFERED)] or [OFFERED])
+
+    def _new_name(self, known, suffix=b""):
+        known.append(self.pick(LIVES) + self._unique() + suffix)
         return known[-1]
 
     def _recent(self, known):
@@ -185,7 +189,8 @@ class Entries:
         return shown(getattr(stream, "last_id", 0))
 
     def _waiting(self, name, make):
-        return lambda: [f"REDAN.WAIT.{name.upper()}".encode(), self._new_name(self._waits), b"0", *make()]
+        command = f"REDAN.WAIT.{name.upper()}".encode()
+        return lambda: [command, self._new_name(self._waits, self.pick([b"", b"", OFFERED])), b"0", *make()]
 
     def _with_request_id(self, name, make):
         """Return what makes a command with a request id, which now and then repeats an earlier one."""
@@ -261,6 +266,10 @@ class Entries:
             "redan.hear.not": lambda: [b"REDAN.HEAR.NOT", LIVES[1]],
             "redan.needs.newer.version": lambda: raising(2),
             "redan.needs.newer.version.3": lambda: raising(3),
+            "redan.needs.newer.version.4": lambda: raising(4),
+            "redan.databases": lambda: [b"REDAN.DATABASES", b"%d" % (len(self.machine.databases) - pick([0, 1]))],
+            "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
+            "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
             "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *pick([
                 [*limits, b"\x00\x01a\x02hi"],
                 # With held deadlines: a hash in which one field has expired, and one has no deadline.

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.commands.internal import txn
+from kvservice.grpc.request_ids import once
+from kvservice.keyspace.expiry import expire_slice
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, link_from
-from tests.kvservice.fake_node import Peer, texts
+from tests.kvservice.fake_node import START_MS, Peer, texts
 
 
 @pytest.fixture
@@ -74,3 +80,30 @@ def test_an_exec_whose_leader_is_gone_is_unknown_once(cluster: FakeCluster) -> N
     replies = texts(peer.taken())
     assert replies[:3] == ["OK", "QUEUED", "QUEUED"]
     assert [str(reply).split(" ")[0] for reply in replies[3:]] == ["UNKNOWN"]
+
+
+@pytest.mark.parametrize("read", ["DBSIZE", "OBJECT IDLETIME c"])
+def test_a_retried_txn_with_a_read_of_one_node_gets_its_first_reply_and_the_digests_stay_equal(read: str) -> None:
+    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    for bench in cluster.benches.values():
+        bench.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    leader = cluster.benches["n1"]
+    leader.send(leader.peer(), "SET short v PX 1")
+    cluster.settle()
+    # Each node removes expired keys and records the use of keys by itself.
+    expire_slice(cluster.benches["n2"].machine.databases, START_MS + 2, 10)
+    leader.node.now_ms += 5000
+    commands = [[b"INCR", b"c"], read.encode().split()]
+    request = once(TABLE, txn.composed([], [*map(TABLE.spec_for, commands)], commands, []), "id")
+    replies = []
+    for bench in (leader, cluster.benches["n2"], leader):
+        peer = bench.peer()
+        peer.is_trusted = True
+        bench.connections.submit(peer, [[*request]], None)
+        cluster.settle()
+        replies += peer.taken()
+    assert replies[0][1][0] == 1
+    assert replies == [replies[0]] * 3
+    machines = [bench.machine for bench in cluster.benches.values()]
+    assert len({(machine.digests.value, machine.once.digest) for machine in machines}) == 1
+    assert [machine.once.answers() for machine in machines] == [leader.machine.once.answers()] * 3

@@ -135,6 +135,18 @@ def test_lru_keeps_what_is_read() -> None:
     assert kept >= 15, "at 5 samples an lru of one resolution step still spares most hot keys"
 
 
+@pytest.mark.parametrize("declared", ["1 k{0}", "0"])
+def test_a_key_that_a_script_uses_counts_as_used(declared: str) -> None:
+    bench, peer = full_bench("allkeys-lfu")
+    for number in range(150):
+        bench.run(peer, *(f"EVAL return(redis.call('GET','k{hot}')) {declared.format(hot)}" for hot in range(20)))
+        bench.end_round()
+        bench.run(peer, f"SET n{number} {VALUE}")
+    gone = set(unlinked(bench))
+    assert len(gone) > 100
+    assert sum(b"k%d" % hot in gone for hot in range(20)) <= 1
+
+
 def test_without_a_limit_nothing_is_counted_or_evicted() -> None:
     bench = Bench()
     peer = bench.peer()
