@@ -59,6 +59,8 @@ class Conditions(NamedTuple):
     """Whether each node gets other settings at each start, and clients name databases that only some nodes have."""
     stale_nodes: bool = False
     """Whether some nodes have ``read_mode = stale``. Their own clients ask for linearizable reads."""
+    adopts: bool = False
+    """With shards, whether one is replaced after each cycle of faults (simulation/adoption)."""
     keyless_clients: int = 0
     """With shards, the number of clients that send commands without keys, scripts and functions."""
 

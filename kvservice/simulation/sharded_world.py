@@ -29,6 +29,7 @@ from kvservice.settings.values import HostPort
 from kvservice.shards.goals import even_goal
 from kvservice.shards.shards import Shards
 from kvservice.shards.transport import Receiver, Stream
+from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY, with_options_by_seed
@@ -195,6 +196,9 @@ class ShardedWorld(Shard):
             conditions = with_options_by_seed(with_workloads_by_seed(conditions, seed), seed)
             first_level = LEVEL_3 if seed % UPGRADES_EVERY == 1 else None
             conditions = conditions._replace(keyless_clients=1, first_level=first_level, evicts=seed % 5 == 3)
+            # The workloads that name their faults do not survive the loss of a node.
+            conditions = conditions._replace(adopts=not conditions.faults and seed % 2 == 0)
+        self._adopts = conditions.adopts
         super().__init__(seed, conditions, self, HOME)
         self.shards += [Shard(seed * SHARDS_MAX + at, conditions, self, at) for at in range(1, conditions.shards)]
         self.shard_rules.clocks_are_set = any("clock step" in shard.fault_kinds for shard in self.shards)
@@ -218,6 +222,9 @@ class ShardedWorld(Shard):
             client.db = db
             self.clients.append(client)
         of_run = self.ledger, self._servers, pause_us
+        for at in range(conditions.readers):
+            self.clients.append(Client(f"r{at}", self.clock, Random(f"{self.seed} r{at}"), *of_run, only_reads=True))
+            self.clients[-1].db = self.clients[0].db
         for at in range(conditions.keyless_clients):
             self.clients.append(KeylessClient(f"k{at}", self.clock, Random(f"{self.seed} k{at}"), *of_run))
         if conditions.evicts:
@@ -347,6 +354,11 @@ class ShardedWorld(Shard):
         """Skipped: the liveness of a bare majority is a matter of one shard."""
 
     def _liveness(self) -> None:
+        self._finish_plan_and_compare()
+        if self._adopts and replace_a_shard(self):
+            self._finish_plan_and_compare()
+
+    def _finish_plan_and_compare(self) -> None:
         self.trace("-- everything heals")
         # No slot moves between shards whose clocks differ, and the log's time never goes back.
         latest_offset_ms = max(shard.timeline.offset_ms_max for shard in self.shards)

@@ -44,6 +44,8 @@ from tests.simulation import (
     planted_in_events,
     planted_in_fields,
     planted_in_followers,
+    planted_in_fronts,
+    planted_in_local_state,
     planted_in_locks,
     planted_in_messages,
     planted_in_queues,
@@ -79,6 +81,8 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_fields)
     | _plants(planted_between_paths)
     | _plants(planted_in_followers)
+    | _plants(planted_in_fronts)
+    | _plants(planted_in_local_state)
 )
 
 
@@ -126,6 +130,8 @@ STALLED: Final = Conditions(3, ("pause at a write",), 3_000_000, 100_000)
 """Leaders that stand still with a write on its way, while their clients send more."""
 ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
+
+DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
 
 
 class Expected(NamedTuple):
@@ -268,13 +274,27 @@ EXPECTED: Final = {
     ),
     "resends batches when the link ends": Expected("linearizability", RESET),
     "resends batches of unknown outcome": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
+    "retries a refused command batch twice": Expected(
+        "linearizability", HANDED_OVER._replace(fronts=True, pause_us=20_000)
+    ),
+    "loses a command of an unfolded transaction": Expected(
+        "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True)
+    ),
+    "drops a pop at its handover": Expected("queue", QUEUES._replace(fronts=True)),
+    "expires keys inside a paused entry": Expected("AssertionError: slot", DIFFERING._replace(entry_pause_us=15_000)),
+    "remembers what each node has read": Expected("a retry gets the first reply", DIFFERING),
+    "applies entries by its own databases": Expected("equal states", DIFFERING),
+    "replays entries by new databases": Expected(
+        "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000)
+    ),
 }
 
 ONLY_WHERE: Final = frozenset(name for name, expected in EXPECTED.items() if expected.conditions.lease) | {
     "reads by answers to an earlier round",
+    "replays entries by new databases",
 }
-"""Bugs in what one run in ten or twelve has, leases or leaders without check-quorum: they are looked for under their
-own conditions only. Under any, the last was not seen in 1,500."""
+"""Bugs in what one run in ten or twelve has, or none: leases, leaders without check-quorum, or a single node. They are
+looked for under their own conditions only."""
 WIDE_RUNS: Final = 1000
 """Reads without a round take some 300 of them."""
 WIDE_SECONDS: Final = 120.0

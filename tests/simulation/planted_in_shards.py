@@ -16,6 +16,7 @@ from kvservice.commands.internal import shard_moves, shard_plans
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.scripts import runs
 from kvservice.shards import relay
+from kvservice.shards.fencing import Fencing
 from kvservice.shards.mover import Mover
 from kvservice.shards.planning import Planning
 from kvservice.shards.publishing import Publishing
@@ -222,6 +223,16 @@ MISTAKES: Final = {
         lambda: rewritten(at_home, "(HOME_KEY,)", "()"),
         ("tokens only grow", "one holder a token"),
         MOVING._replace(lockers=5),
+    ),
+    "lets the owner choose the read mode of a relayed read": Mistake(
+        lambda: rewritten(relay.Relay._request_of, "self.replica.runner.is_stale if", "None if"),
+        ("linearizability", "order within a slot"),
+        MOVING._replace(nodes=3, faults=("transfer", "partition"), readers=6, stale_nodes=True),
+    ),
+    "serves after a failed attempt to reach the other shards": Mistake(
+        lambda: patch.object(Fencing, "needs_confirmation", False),
+        ("a replaced shard does not serve",),
+        MOVING._replace(pause_us=500_000, fault_mean_us=2_000_000, adopts=True),
     ),
     "takes old messages from a node that is behind": Mistake(
         lambda: rewritten(Publishing._received, "last[1:] < (index, count)", "True"),

@@ -11,6 +11,7 @@ from kvservice.cluster.feature_level import Levels
 from kvservice.commands.internal import key_ranges
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
+from kvservice.gateway.gate import is_built
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
@@ -44,6 +45,8 @@ def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
         assert report.undecided == 0
     assert sum(report.acknowledged for report in reports) > 100, total_line(reports)
     assert sum(sum(report.faults.values()) for report in reports) > 50, total_line(reports)
+    for role in ("leaders", "followers") if is_built() else ():
+        assert sum(report.faults.get(f"command batches of {role}", 0) for report in reports) > 0
 
 
 @pytest.mark.parametrize(

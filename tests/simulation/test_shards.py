@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.field_clients import hashes_of
+from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.lockers import register_of
 from kvservice.simulation.report import simulate
 from kvservice.simulation.shard_clients import Repeater
 from kvservice.simulation.shard_workloads import LOSSLESS_FAULTS, TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
+from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
 SEEDS_MAX = 10
@@ -83,6 +87,18 @@ def test_idempotent_jobs_and_compare_and_set_survive_moves():
     clients = run_with(faults=FAILING, stream_workers=3, swappers=3)
     assert len(clients["xw0"].jobs.finished) > 3
     assert clients["cas0"].known.handovers > 3
+
+
+@pytest.mark.slow
+def test_scripts_functions_and_listings_survive_moves_an_upgrade_and_an_adoption():
+    changes = {"keyless_clients": 1, "first_level": LEVEL_3, "adopts": True, "evicts": True, "fronts": True}
+    world = ShardedWorld(2, THREE._replace(faults=FAILING, fault_mean_us=2_000_000, **changes))
+    [client] = [client for client in world.clients if isinstance(client, KeylessClient)]
+    with closing(world):
+        while not (world.counts["adoptions"] and len(client.checked) == 3):
+            assert world.counts["convergences"] < 40
+            world.run(1.0)
+    assert {host.cluster_level for host in world.all_hosts()} == {NEWEST_LEVEL}
 
 
 @pytest.mark.nightly
