@@ -12,7 +12,7 @@ from collections import Counter
 from random import Random, SystemRandom
 
 from tests.checkers import tools
-from tests.checkers.faults import FAULTS
+from tests.checkers.faults import FAULTS, SHARD_FAULTS
 from tests.checkers.plan import Plan, Report, counted
 from tests.checkers.run import CHECKERS, run
 from tests.checkers.shards import UNFIT_FAULTS
@@ -22,9 +22,18 @@ SETUPS: dict[str, dict] = {
     "lease": {"read_mode": "lease"},
     "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
     "shards": {"shards": 3, "uncompiled_nodes": 1},
+    "shards-of-five": {"shards": 2, "nodes": 5},
+    "shards-in-upgrade": {"shards": 2, "released_nodes": 1},
 }
-# With wrong clocks nobody can say when a key or lease must end, so only one setup has them.
-SETUP_WITH_WRONG_CLOCKS = "lease"
+# With wrong clocks nobody can say when a key or lease must end, so only two setups have them.
+OWN_FAULTS = {
+    "lease": ["clock"],
+    "shards": ["cut-between-shards"],
+    "shards-of-five": ["cut-between-shards", "clock-between-shards"],
+    "shards-in-upgrade": ["cut-between-shards", "diverge"],
+}
+# The other checkers use keys of several slots together, or look into the nodes of one cluster.
+WITH_SHARDS = {"coordination": "coordination", "equality": "coordination"}
 # What a run takes, about: in all, to start and to judge, and for one fault.
 RUN_S = 80
 OVERHEAD_S = 12
@@ -37,7 +46,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**9), help="of the first run")
     parser.add_argument("--checkers", nargs="+", choices=CHECKERS, default=list(CHECKERS))
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, metavar="FAULT", help=", ".join(FAULTS))
+    faults = [*FAULTS, *SHARD_FAULTS]
+    parser.add_argument("--faults", nargs="+", choices=faults, metavar="FAULT", help=", ".join(faults))
     parser.add_argument("--python", default=sys.executable, help="interpreter of another installation to check")
     return parser.parse_args()
 
@@ -71,7 +81,7 @@ def print_totals(reports: list[Report], seconds: float) -> None:
 def main() -> int:
     arguments = parse_arguments()
     needs_redis = "redis-comparison" in arguments.checkers
-    if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER] * needs_redis):
+    if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER, tools.REDIS_8_SERVER] * needs_redis):
         sys.exit(absent)
     # Ends the nodes too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
@@ -81,8 +91,7 @@ def main() -> int:
     total_s = arguments.minutes * 60
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
     pairs = pair_up(arguments.checkers, arguments.setups, count)
-    # The other checkers use keys of several slots together, or look into the nodes of one cluster.
-    pairs = [("histories" if setup == "shards" else checker, setup) for checker, setup in pairs]
+    pairs = [(WITH_SHARDS.get(name, "histories") if "shards" in setup else name, setup) for name, setup in pairs]
     reports: list[Report] = []
     for number, (checker, setup) in enumerate(pairs):
         seed, kind = arguments.seed + number, CHECKERS[checker]
@@ -93,9 +102,9 @@ def main() -> int:
         if not faults:
             so_far = sum((report.faults for report in reports), Counter())
             faults = choose_faults(seconds, sum(not each.ONLY_FAULTS for each in to_come), so_far, Random(seed))
-        if setup == SETUP_WITH_WRONG_CLOCKS and not arguments.faults:
-            faults = [*faults, "clock"]
-        if setup == "shards":
+        if not arguments.faults:
+            faults = [*faults, *OWN_FAULTS.get(setup, ())]
+        if "shards" in setup:
             faults = [fault for fault in faults if fault not in UNFIT_FAULTS]
         plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])
         reports.append(report := run(plan))

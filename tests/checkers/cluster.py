@@ -21,7 +21,9 @@ from tests.checkers.plan import Plan
 from tests.checkers.resp import HOST, REPLY_TIMEOUT_S, Connection, ErrorReply
 from tests.checkers.tools import HISTORIES
 from tests.harness.certificates import authority, certificate
+from tests.released.programs import released_program
 
+LAST_RELEASE = "1d930c6"
 PATIENCE_S = 60.0
 # A cluster has a block of ports to itself, so that no other program takes the port of a node that is down. The blocks
 # lie below the ports that the kernel and the other tests hand out.
@@ -92,7 +94,12 @@ class Node:
         self.clock_path.write_bytes(struct.pack("q", 0))
         self.cluster_flags: list[str] = []
         self.is_compiled = True
+        self.is_released = False
+        """Whether it runs the last release instead of the installed program."""
+        self.planted_bug = ""
         self.is_removed = False
+        self.diverged_lines: set[int] = set()
+        """The numbers of the log lines that were written while a fault made a member differ."""
         self.process: subprocess.Popen | None = None
 
     def call(self, *command, timeout_s: float = REPLY_TIMEOUT_S):
@@ -126,12 +133,18 @@ class Node:
     def count_events(self, event: str) -> int:
         return self.log_path.read_text(errors="replace").count(f'"{event}"')
 
+    def log_lines(self) -> list[str]:
+        return self.log_path.read_text(errors="replace").splitlines()
+
     def defects(self) -> list[str]:
-        lines = self.log_path.read_text(errors="replace").splitlines()
-        return [f"{self.name}: {line}" for line in lines if is_defect(line, self.is_removed)]
+        return [
+            f"{self.name}: {line}"
+            for number, line in enumerate(self.log_lines())
+            if is_defect(line, self.is_removed, may_diverge=number in self.diverged_lines)
+        ]
 
 
-def is_defect(log_line: str, node_was_removed: bool = False) -> bool:
+def is_defect(log_line: str, node_was_removed: bool = False, *, may_diverge: bool = False) -> bool:
     """Tell whether a line reports something that no fault of the checkers excuses."""
     if CRASH.search(log_line):
         return True
@@ -142,7 +155,7 @@ def is_defect(log_line: str, node_was_removed: bool = False) -> bool:
     if record.get("event") == "removed_from_cluster":
         return not node_was_removed
     names = f"{record.get('event')} {record.get('kind')}"
-    return record.get("level") in ("error", "critical") or bool(ABOUT_DIVERGENCE.search(names))
+    return not may_diverge if ABOUT_DIVERGENCE.search(names) else record.get("level") in ("error", "critical")
 
 
 class Proxy:
@@ -162,6 +175,10 @@ class Proxy:
         """Hold all bytes from the first node of each pair to the second; tell whether there is such a connection."""
         return self.order("cut", *(f"{sender.machine}>{receiver.machine}" for sender, receiver in directions)) > 0
 
+    def cut_strangers(self, nodes: list[Node]) -> bool:
+        """Hold all bytes of the connections that other shards have opened to some nodes."""
+        return self.order("cut", *(way for node in nodes for way in (f"-1>{node.machine}", f"{node.machine}>-1"))) > 0
+
     def heal(self, *, reset: bool) -> None:
         """Let the bytes that were held arrive late, or close their connections."""
         if reset:
@@ -177,7 +194,7 @@ class Cluster:
         self.folder = folder
         self.cleanup = cleanup
         first = reserve_ports(cleanup)
-        self.spare_port = first + 1
+        self.spare_ports = (first + 1, first + BLOCK_PORTS - 1)
         count = len(Ports._fields)
         starts = range(first + 2, first + BLOCK_PORTS - count, count)
         self.machines = [Ports(*range(start, start + count)) for start in starts[: plan.nodes + 1]]
@@ -195,6 +212,7 @@ class Cluster:
         for number in range(self.plan.nodes):
             self.nodes.append(node := self.new_node())
             node.is_compiled = number >= self.plan.uncompiled_nodes
+            node.is_released = number < self.plan.released_nodes
         members = ",".join(f"{node.name}={self.peer_address(node)}" for node in self.nodes)
         for node in self.nodes:
             node.cluster_flags = ["--initial-cluster", members]
@@ -212,12 +230,15 @@ class Cluster:
         return f"{HOST}:{node.ports.proxy if self.proxy else node.ports.peer}"
 
     def start(self, node: Node) -> None:
-        wrapper = Path(__file__).with_name("start_node.py")
-        command = [self.plan.python, "-P", wrapper, node.clock_path, self.plan.planted_bug, "serve", *self._flags(node)]
+        wrapper, planted_bug = Path(__file__).with_name("start_node.py"), node.planted_bug or self.plan.planted_bug
+        command = [self.plan.python, "-P", wrapper, node.clock_path, planted_bug, "serve", *self._flags(node)]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("REDAN_")}
         environment["PYTHONFAULTHANDLER"] = "1"
         if not node.is_compiled:
             environment["REDAN_COMPILED"] = "no"
+        if node.is_released:
+            code, variables = released_program(LAST_RELEASE)
+            environment |= {**variables, "PYTHONPATH": f"{code}{os.pathsep}{variables['PYTHONPATH']}"}
         with node.log_path.open("ab") as log:
             node.process = subprocess.Popen(
                 command, cwd=self.folder, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -262,6 +283,10 @@ class Cluster:
             return None if isinstance(reply, ErrorReply) else [reply]
 
         return wait_for(attempt, f"a reply to {command[:2]}")[0]
+
+    def has_redis_8(self) -> bool:
+        """Return whether the nodes know the commands of Redis 8, which the first releases lack."""
+        return self.insist("COMMAND", "INFO", "XACKDEL") != [None]
 
     def wait_until_serves(self, node: Node) -> None:
         def takes_a_write() -> bool:

@@ -49,8 +49,12 @@ class Coordination(Checker):
     OPERATIONS_PER_SECOND_MIN = {"leases": 0.2, "fenced writes": 0.05, "increments": 0.5, "updates by version": 0.2}
 
     def start(self) -> None:
-        channels = [self.cluster.cleanup.enter_context(self.cluster.channel(ports)) for ports in self.cluster.machines]
-        self._stubs = [kv_pb2_grpc.KVServiceStub(channel) for channel in channels]
+        cluster = self.cluster
+        self._stubs = {
+            ports: kv_pb2_grpc.KVServiceStub(cluster.cleanup.enter_context(cluster.channel(ports)))
+            for shard in cluster.shards
+            for ports in shard.machines
+        }
         self._leases: list[int] = []
         self._holdings: list[Holding] = []
         self._fenced_writes: list[int] = []
@@ -64,7 +68,7 @@ class Coordination(Checker):
         """Return the response, or None if the lease that the request names has ended."""
         give_up = monotonic() + PATIENCE_S
         while monotonic() < give_up:
-            stub = self._stubs[random.choice(list(self.cluster.nodes)).machine]
+            stub = self._stubs[random.choice([node for shard in self.cluster.shards for node in shard.nodes]).ports]
             try:
                 return getattr(stub, method)(request, timeout=timeout_s or random.choice(DEADLINES_S))
             except grpc.RpcError as error:
@@ -86,7 +90,7 @@ class Coordination(Checker):
         lease = self.call(random, "LeaseGrant", grant).lease_id
         self._leases.append(lease)
         self.count("leases")
-        key = b"leased:%d" % lease
+        key = b"{home}leased:%d" % lease
         attached = self.call(random, "Set", kv.SetRequest(key=key, value=b"1", lease_id=lease, request_id=new_id()))
         renewing = monotonic()
         if not attached or not self.call(random, "LeaseKeepAlive", kv.LeaseKeepAliveRequest(lease_id=lease)):
@@ -108,7 +112,7 @@ class Coordination(Checker):
         self.call(random, "LeaseRevoke", kv.LeaseRevokeRequest(lease_id=lease, request_id=new_id()))
         if self.call(random, "Get", kv.GetRequest(key=key)).HasField("value"):
             self.report.add_violation("key outlives its lease", f"lease {lease} was revoked")
-        if lock and lock.acquired and self._try_token(random, lock.token, command("INCR", "written too late")):
+        if lock and lock.acquired and self._try_token(random, lock.token, command("INCR", "{home}written too late")):
             self.report.add_violation("old token accepted", f"token {lock.token} of the revoked lease {lease}")
         time.sleep(0.03)
 
@@ -119,7 +123,7 @@ class Coordination(Checker):
         ).succeeded
 
     def _write_fenced(self, random: Random, token: int, lives_until: float) -> None:
-        if self._try_token(random, token, command("RPUSH", "fenced", token)):
+        if self._try_token(random, token, command("RPUSH", "{home}fenced", token)):
             self._fenced_writes.append(token)
             self.count("fenced writes")
         else:
@@ -164,7 +168,7 @@ class Coordination(Checker):
             for first, second in itertools.pairwise(holdings):
                 if second.since < first.until - TOLERANCE_S or second.token <= first.token:
                     add_violation("two holders of a lock", f"{first} and {second}")
-        written = [int(token) for token in cluster.insist("LRANGE", "fenced", 0, -1)]
+        written = [int(token) for token in cluster.insist("LRANGE", "{home}fenced", 0, -1)]
         if written != sorted(self._fenced_writes) or len(set(written)) < len(written):
             text = f"{len(self._fenced_writes)} were acknowledged; the list has {len(written)}: {written[:50]}"
             add_violation("fenced writes are not in the order of their tokens", text)
@@ -175,4 +179,4 @@ class Coordination(Checker):
             if sorted(numbers) != list(range(1, final + 1)):
                 text = f"{key} is {final} after {len(numbers)} writes with {len(set(numbers))} different results"
                 add_violation("writes did not each count once", text)
-        wait_for(lambda: not cluster.insist("KEYS", "leased:*"), "the keys of all leases to expire")
+        wait_for(lambda: not cluster.insist("KEYS", "{home}leased:*"), "the keys of all leases to expire")

@@ -20,7 +20,15 @@ import grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.checkers.checker import Checker
 from tests.checkers.cluster import PATIENCE_S, Node, Ports, StuckError, wait_for
-from tests.checkers.random_commands import ALL_FORMS, LIBRARY, YEAR_2100_MS, RandomCommands, plain, read_all_of
+from tests.checkers.random_commands import (
+    ALL_FORMS,
+    ALL_REDIS_8_FORMS,
+    LIBRARY,
+    YEAR_2100_MS,
+    RandomCommands,
+    plain,
+    read_all_of,
+)
 from tests.checkers.resp import HOST, is_caused_by_a_fault
 
 CLIENTS = 6
@@ -87,6 +95,7 @@ class Equality(Checker):
     def start(self) -> None:
         cluster, random = self.cluster, Random(self.plan.seed)
         self._began = time.monotonic()
+        self._forms = ALL_FORMS + ALL_REDIS_8_FORMS * cluster.has_redis_8()
         self._changes: dict[tuple[int, int], tuple[int, str]] = {}
         self._long_share, memory = random.choice([(0, "900kb"), (0.0005, "8mb")])
         settings = ["maxmemory", memory, "maxmemory-policy", random.choice(POLICIES)]
@@ -103,7 +112,7 @@ class Equality(Checker):
         self.start_clients(CLIENTS, self.run_session)
 
     def run_session(self, random: Random) -> None:
-        commands = RandomCommands(random, "shared", ALL_FORMS, self._long_share)
+        commands = RandomCommands(random, "shared", self._forms, self._long_share)
         commands.stream_id = int((time.monotonic() - self._began) * 1000)
         with self.cluster.connect(random.choice(list(self.cluster.nodes)).ports) as connection:
             connection.call("SELECT", random.choice([0, 0, 0, 0, 1]))

@@ -7,11 +7,13 @@ import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from random import Random
 
 import grpc
 
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from redan.repair.v1 import repair_pb2, repair_pb2_grpc
 from tests.checkers.cluster import Cluster, Node, wait_for
 from tests.checkers.resp import ErrorReply
 
@@ -21,11 +23,14 @@ LONG_PAUSE_S = 13.0
 BALLAST = ["DEL", *[b"x" * 60_000] * 18]
 BALLAST_COUNT = 68
 CLOCK_OFFSETS_S = (-30, -3, -0.5, 0.5, 3, 30)
+SHARD_OFFSETS_S = (-0.3, 0, 0.3)
+ODD_KEYS = 40
 
 
 class Injector:
-    def __init__(self, cluster: Cluster, random: Random):
+    def __init__(self, cluster: Cluster, random: Random, shards: list[Cluster]):
         self.cluster = cluster
+        self.shards = shards
         self.random = random
         self.victim = ""
         """The node that the last fault was aimed at."""
@@ -91,7 +96,53 @@ class Injector:
         time.sleep(1.2)
         return leader.count_events("clock_stepped") > steps
 
+    def skew_shards(self) -> bool:
+        """Give each shard another time, close enough to the others for slots to move."""
+        offsets_s = self.random.sample(SHARD_OFFSETS_S, len(self.shards))
+        for shard, offset_s in zip(self.shards, offsets_s, strict=True):
+            for node in shard.nodes:
+                node.set_clock(offset_s)
+        return True
+
+    def diverge(self, node: Node) -> bool:
+        """Let a follower answer some writes differently until it stops serving, and repair it from another member."""
+        cluster = self.cluster
+        first_lines = [len(each.log_lines()) for each in cluster.nodes]
+        stops, trusted = node.count_events("serving_stopped"), cluster.others(node)[0]
+        node.planted_bug = "odd_keys_differ"
+        self.restart(node)
+        cluster.wait_until_serves(node)
+        # The shard may own none of these slots.
+        for number in range(ODD_KEYS):
+            if node.count_events("serving_stopped") == stops:
+                trusted.call("LINSERT", f"odd:{number}", "BEFORE", "a", "b")
+                time.sleep(0.1)
+        node.planted_bug = ""
+        self.restart(node)
+        request = repair_pb2.RepairMembersRequest(trusted=trusted.name)
+
+        def is_repaired() -> bool:
+            with cluster.channel(trusted.ports) as channel, suppress(grpc.RpcError):
+                repair_pb2_grpc.RepairServiceStub(channel).RepairMembers(request, timeout=30)
+            return node.call("DEL", "no such key") == 0
+
+        wait_for(is_repaired, f"the repair of {node.name}")
+        # The members log the end of their alarms after the next exchange of digests and reports.
+        time.sleep(4)
+        for each, first in zip(cluster.nodes, first_lines, strict=True):
+            each.diverged_lines.update(range(first, len(each.log_lines())))
+        return node.count_events("serving_stopped") > stops
+
     # Links
+
+    def cut_between_shards(self) -> bool:
+        """Cut the links that lead to this shard, or all links between shards."""
+        shards = self.random.choice([[self.cluster], self.shards])
+        cut = [shard.proxy.cut_strangers(shard.nodes) for shard in shards]
+        time.sleep(2 * self.a_while())
+        for shard in shards:
+            shard.proxy.heal(reset=self.random.random() < 0.5)
+        return any(cut)
 
     def _both_ways(self, node: Node, others: list[Node]) -> list[tuple[Node, Node]]:
         return [pair for other in others for pair in ((node, other), (other, node))]
@@ -202,6 +253,13 @@ FAULTS: dict[str, Fault] = {
     "clock": lambda inject: inject.skew_clocks(),
     **LINK_FAULTS,
 }
+
+SHARD_FAULTS: dict[str, Fault] = {
+    "cut-between-shards": lambda inject: inject.cut_between_shards(),
+    "clock-between-shards": lambda inject: inject.skew_shards(),
+    "diverge": lambda inject: inject.diverge(inject.follower()),
+}
+"""For runs with shards. The first needs the proxy too."""
 
 LONG_FAULTS = ("fall-behind",)
 """These last until their work is done, and not for a fixed time."""

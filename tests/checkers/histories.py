@@ -49,7 +49,7 @@ class Histories(Checker):
             flags[plane] = ",".join(f"{HOST}:{getattr(ports, port)}" for ports in machines)
         if self.plan.shards > 1 and not self.plan.tls:
             flags["cluster"] = ",".join(f"{HOST}:{ports.cluster}" for ports in machines)
-        flags["redis-8"] = self.cluster.insist("COMMAND", "INFO", "XACKDEL") != [None]
+        flags["redis-8"] = self.cluster.has_redis_8()
         if files := self.cluster.certificate:
             flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
         return [f"-{name}={value}" for name, value in flags.items()]

@@ -26,6 +26,8 @@ class Plan:
     """Mutual TLS between the nodes, and for the clients of the checker."""
     uncompiled_nodes: int = 0
     """So many nodes run without the compiled modules."""
+    released_nodes: int = 0
+    """So many nodes of each shard run the last release, which keeps the cluster at its feature level."""
     planted_bug: str = ""
     """A function of planted_bugs.py."""
     until_found: frozenset[str] = frozenset()
@@ -35,13 +37,14 @@ class Plan:
 
     @property
     def clocks_are_right(self) -> bool:
-        return "clock" not in self.faults
+        return {"clock", "clock-between-shards"}.isdisjoint(self.faults)
 
     def __str__(self) -> str:
         settings = [f"{self.nodes} nodes", f"{self.read_mode} reads"]
         settings += [f"{self.shards} shards"] * (self.shards > 1)
         settings += ["TLS"] * self.tls + ["skewed clocks"] * (not self.clocks_are_right)
         settings += [f"{self.uncompiled_nodes} without compiled modules"] * bool(self.uncompiled_nodes)
+        settings += [f"{self.released_nodes} of the last release"] * bool(self.released_nodes)
         return f"{self.checker} ({', '.join(settings)}), seed {self.seed}"
 
 

@@ -34,6 +34,11 @@ def _lose_or_repeat(reply_if_lost):
     return replacement
 
 
+def odd_keys_differ() -> None:
+    """For the fault "diverge": LINSERT answers otherwise than on other nodes, for keys that no workload uses."""
+    _replace_commands(linsert=lambda run, context, args: run(context, args) + args[1].startswith(b"odd:"))
+
+
 def writes_go_wrong() -> None:
     """One bug for each workload of the histories that does not look for stale reads."""
     _replace_commands(

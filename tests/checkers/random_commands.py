@@ -53,6 +53,8 @@ def load_forms(file_name: str) -> list[list[str]]:
 
 COMPARABLE_FORMS = load_forms("forms_comparable.txt")
 ALL_FORMS = COMPARABLE_FORMS + 2 * load_forms("forms_incomparable.txt")
+REDIS_8_FORMS = load_forms("forms_redis_8.txt")
+ALL_REDIS_8_FORMS = REDIS_8_FORMS + 2 * load_forms("forms_redis_8_incomparable.txt")
 
 
 class Request(NamedTuple):

@@ -1,4 +1,4 @@
-"""Random pipelines against a real Redis 7.2.
+"""Random pipelines against a real Redis 7.2, and those with newer commands against a real Redis 8.8.
 
 Each client has keys of its own. It sends a pipeline to some node and then to Redis, and every reply must be the same.
 At the end of a session, so must the keys. A session ends early when a fault hides what became of a command.
@@ -11,13 +11,22 @@ import re
 import subprocess
 import time
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 from tests.checkers.checker import Checker
 from tests.checkers.cluster import wait_for
-from tests.checkers.random_commands import COMPARABLE_FORMS, LIBRARY, RandomCommands, Request, plain, read_all_of
+from tests.checkers.random_commands import (
+    COMPARABLE_FORMS,
+    LIBRARY,
+    REDIS_8_FORMS,
+    RandomCommands,
+    Request,
+    plain,
+    read_all_of,
+)
 from tests.checkers.resp import HOST, Connection, is_caused_by_a_fault
-from tests.checkers.tools import REDIS_SERVER
+from tests.checkers.tools import REDIS_8_SERVER, REDIS_SERVER
 
 CLIENTS = 6
 PIPELINES_OF_A_SESSION = 25
@@ -132,14 +141,19 @@ class RedisComparison(Checker):
     }
 
     def start(self) -> None:
-        self._start_redis()
+        old_port, new_port = self.cluster.spare_ports
+        self._start_redis(REDIS_SERVER, "7.2", old_port)
+        self._oracles = [(old_port, COMPARABLE_FORMS)] * 2
+        if self.cluster.has_redis_8():
+            self._start_redis(REDIS_8_SERVER, "8.8", new_port)
+            self._oracles.append((new_port, REDIS_8_FORMS))
         self.cluster.insist("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         self.start_clients(CLIENTS, self.run_session)
 
-    def _start_redis(self) -> None:
-        port, folder = self.cluster.spare_port, self.cluster.folder
-        flags = ["--bind", HOST, "--port", str(port), "--dir", folder, "--save", "", "--logfile", "redis.log"]
-        redis = self.cluster.cleanup.enter_context(subprocess.Popen([REDIS_SERVER, *flags]))
+    def _start_redis(self, program: Path, version: str, port: int) -> None:
+        flags = ["--bind", HOST, "--port", str(port), "--dir", self.cluster.folder, "--save", ""]
+        redis = subprocess.Popen([program, *flags, "--logfile", f"redis-{version}.log"])
+        self.cluster.cleanup.enter_context(redis)
         self.cluster.cleanup.callback(redis.kill)
 
         def prepare() -> bytes | None:
@@ -148,15 +162,16 @@ class RedisComparison(Checker):
                 return connection.call("INFO", "server")
             return None
 
-        if b"redis_version:7.2." not in wait_for(prepare, "Redis to start"):
-            raise RuntimeError(f"{REDIS_SERVER} is not Redis 7.2")
+        if f"redis_version:{version}.".encode() not in wait_for(prepare, "Redis to start"):
+            raise RuntimeError(f"{program} is not Redis {version}")
 
     def run_session(self, random: Random) -> None:
         seed = random.getrandbits(48)
         long_share = random.choice([0, 0, 0.002])
-        commands = RandomCommands(Random(seed), f"{seed:x}", COMPARABLE_FORMS, long_share)
+        port, forms = random.choice(self._oracles)
+        commands = RandomCommands(Random(seed), f"{seed:x}", forms, long_share)
         node = random.choice(list(self.cluster.nodes))
-        with self.cluster.connect(node.ports) as redan, Connection(self.cluster.spare_port) as redis:
+        with self.cluster.connect(node.ports) as redan, Connection(port) as redis:
             try:
                 Session(self, redan, redis, commands).run()
             except DifferenceError as difference:

@@ -41,6 +41,8 @@ def test_a_run_without_equal_digests_fails(tmp_path, digests):
 @pytest.mark.parametrize("event", ["state_diverged", "serving_stopped", "repair_started", "repair_finished"])
 def test_containment_and_repair_are_defects_at_any_log_level(event):
     assert is_defect(json.dumps({"level": "info", "event": event}))
+    assert not is_defect(json.dumps({"level": "error", "event": event}), may_diverge=True)
+    assert is_defect(json.dumps({"level": "error", "event": "command_defect"}), may_diverge=True)
 
 
 def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
@@ -53,7 +55,7 @@ def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
 
 
 def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
-    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 20))) == len(CHECKERS) * len(SETUPS)
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 30))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(77, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 

@@ -3,10 +3,11 @@
 import os
 from pathlib import Path
 
-from tests.harness.oracle import BUILD, REDIS_7_2
+from tests.harness.oracle import BUILD, REDIS_7_2, REDIS_8_8
 
 HISTORIES = BUILD / "checker-tools" / "histories"
 REDIS_SERVER = Path(os.environ.get("REDIS_SERVER") or REDIS_7_2.path)
+REDIS_8_SERVER = REDIS_8_8.path
 
 
 def missing(*tools: Path) -> str:
