@@ -64,7 +64,8 @@ class SimulatedFront:
         self._state = state
         self._timers = timers = state.replica.timers
         self.call_soon, self.call_later, self.time = timers.soon, timers.after, timers.now
-        self._epoll = select.epoll()
+        self._poller = select.poll()
+        self._is_closed = False
         self._sessions: dict[int, FrontSession] = {}
         """By the descriptor of the client's end."""
         self._poll: Callable[[], None]
@@ -84,7 +85,7 @@ class SimulatedFront:
 
     def add_reader(self, descriptor: int, poll: Callable[[], None]) -> None:
         """Watch the gateway's descriptor, as an event loop does."""
-        self._epoll.register(descriptor, select.EPOLLIN)
+        self._poller.register(descriptor, select.POLLIN)
         self._poll = poll
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -101,7 +102,7 @@ class SimulatedFront:
         session = FrontSession(connection, client, incarnation)
         self._gate.connect(session.served, connection)
         self._sessions[session.socket.fileno()] = session
-        self._epoll.register(session.socket, select.EPOLLIN)
+        self._poller.register(session.socket, select.POLLIN)
         return session
 
     def send(self, session: FrontSession, data: bytes) -> None:
@@ -124,7 +125,9 @@ class SimulatedFront:
 
     def settle(self) -> None:
         """Pass on what the node has written, and schedule a poll if it has input."""
-        ready = [self._sessions.get(descriptor) for descriptor, _events in self._epoll.poll(0)]
+        if self._is_closed:
+            return
+        ready = [self._sessions.get(descriptor) for descriptor, _events in self._poller.poll(0)]
         if None in ready and not self._is_poll_due:
             self._is_poll_due = True
             self._timers.soon(self._run_poll)
@@ -141,6 +144,7 @@ class SimulatedFront:
             data = session.socket.recv(READ_BYTES)
         if not data:
             del self._sessions[session.socket.fileno()]
+            self._poller.unregister(session.socket)
             session.socket.close()
             session.close()
             return
@@ -151,10 +155,9 @@ class SimulatedFront:
 
     def close(self) -> None:
         """Pass on what the node has written before its end, and close all sockets."""
-        if not self._epoll.closed:
-            self._is_poll_due = True
-            self.settle()
-            self._epoll.close()
+        self._is_poll_due = True
+        self.settle()
+        self._is_closed = True
         for session in self._sessions.values():
             session.socket.close()
             session.served.close()

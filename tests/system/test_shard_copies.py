@@ -60,6 +60,17 @@ def node_of(folder: Path, number: int, home: NodeProcess | None) -> NodeProcess:
 
 
 @contextmanager
+def launched(node: NodeProcess) -> Iterator[NodeProcess]:
+    """Start a node, and wait only until it listens, because a shard is not ready before it has reached another."""
+    node.launch()
+    try:
+        until(lambda: node.read_addresses() or "peer" in node.addresses, "the peer port")
+        yield node
+    finally:
+        node.kill()
+
+
+@contextmanager
 def restored_cluster(target: Path, folder: Path, *options: object) -> Iterator[list[NodeProcess]]:
     """Restore all shards, start them, and wait until they have finished their moves."""
     redan("restore", target, "--data-dir", folder / "all", *options)
@@ -68,7 +79,9 @@ def restored_cluster(target: Path, folder: Path, *options: object) -> Iterator[l
         for number, path in enumerate(sorted((folder / "all").glob("shard-*")) or [folder / "all"]):
             node = node_of(folder / str(number), number, nodes[0] if nodes else None)
             node.data_dir = path
-            nodes.append(stack.enter_context(node))
+            nodes.append(stack.enter_context(launched(node)))
+        for node in nodes:
+            node.wait_until_ready()
         until(lambda: json.loads(ctl(nodes[0], "list", "-o", "json"))["is_done"], "the restored plan")
         yield nodes
 
@@ -143,9 +156,10 @@ def test_shards_that_are_restored_one_by_one_know_each_other_and_not_the_origina
     for number in (0, 1):
         redan("restore", target, "--data-dir", tmp_path / str(number) / "data", "--shard", number, *options)
 
-    with node_of(tmp_path / "1", 1, home) as misled:
+    with launched(node_of(tmp_path / "1", 1, home)) as misled:
         until(lambda: "belongs to shard 0" in misled.log_path.read_text(), "the original to refuse the copy")
-    with node_of(tmp_path / "0", 0, None) as new_home, node_of(tmp_path / "1", 1, new_home) as new_other:
+    with launched(node_of(tmp_path / "0", 0, None)) as new_home, node_of(tmp_path / "1", 1, new_home) as new_other:
+        new_home.wait_until_ready()
         remove_shard_1(new_home)
         assert (sorted(keys_of(new_home)), keys_of(new_other)) == (sorted([*KEYS, late.encode()]), [])
     assert late.encode() in keys_of(other)

@@ -35,7 +35,9 @@ class DeadNodes:
         for incarnation in incarnations:
             name, _, _ = incarnation.partition(SEPARATOR)
             if incarnation != own and own.startswith(name + SEPARATOR):
-                dead.append((incarnation, self._applied_before_restart()))
+                # A node that has lost entries learns only at the end of its quarantine how far it can have come.
+                if not self._status.node.is_quarantined:
+                    dead.append((incarnation, self._applied_before_restart()))
             elif incarnation != own and self._status.node.is_leader:
                 last_index = self._status.node.applied_bound_if_silent(name.decode())
                 if self._is_dead(incarnation, last_index):

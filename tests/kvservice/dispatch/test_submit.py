@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.reply import OK, Pending
+from kvservice.protocol.reply import OK, PONG, Pending
 from kvservice.state_machine.machine import Machine
 from replication.core.messages import EntryKind
 from tests.kvservice.fake_node import START_MS, Bench, resp, texts
@@ -58,10 +58,8 @@ def test_a_read_behind_a_write_waits_for_it_and_sees_it() -> None:
     bench.turn()
     assert peer.taken() == []
     bench.commit()
-    assert peer.taken() == [OK, b"1", b"1"]
-    bench.turn()
-    bench.commit()
-    assert peer.taken() == [2, b"2"]
+    assert peer.taken() == [OK, b"1"]
+    assert bench.run(peer, "PING") == [b"1", 2, b"2", PONG]
 
 
 def test_a_read_in_one_chunk_with_writes_is_answered_in_its_place_and_not_stored() -> None:

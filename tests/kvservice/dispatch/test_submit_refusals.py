@@ -46,13 +46,11 @@ def test_a_draining_node_refuses_new_writes_and_finishes_those_proposed() -> Non
     bench.send(peer, "SET k 1")
     bench.turn()
     bench.replica.drain()
-    bench.send(peer, "SET k 2")
-    bench.commit()
-    [first, second] = peer.taken()
+    [first, second] = bench.run(peer, "SET k 2")
     assert first == OK
     assert isinstance(second, ErrorReply)
     assert second.cause.reason == "SHUTTING_DOWN"
-    assert len(bench.node.log) == 1
+    assert len([*filter(None, bench.payloads())]) == 1
 
 
 def test_a_stopped_node_refuses_what_it_did_not_take() -> None:

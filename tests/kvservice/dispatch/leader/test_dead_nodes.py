@@ -32,3 +32,20 @@ def test_an_element_that_may_have_been_delivered_is_not_given_back(hard_state, l
     replica.begin_incarnation("n1", 2)
     replica.blocked.tidy()
     assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == left
+
+
+def test_a_node_with_a_lost_disk_gives_back_nothing_that_it_has_yet_to_catch_up_on():
+    bench = Bench()
+    replica, node = bench.replica, bench.node
+    replica.begin_incarnation("n1", 1)
+    bench.run(bench.peer(), "BLPOP jobs 0")
+    node.hard_state, node.is_quarantined = HardState(1, "", True), True
+    replica.node = node
+    replica.begin_incarnation("n1", 2)
+    # The push was delivered before the disk was lost, and precedes whatever the node writes now.
+    bench.send(bench.peer(), "RPUSH jobs job")
+    replica.blocked.tidy()
+    assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == []
+    node.is_quarantined = False
+    replica.blocked.tidy()
+    assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == []

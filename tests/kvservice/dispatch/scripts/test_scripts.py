@@ -379,11 +379,10 @@ def test_a_replica_has_the_state_that_the_scripts_made() -> None:
 def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica() -> None:
     bench = ScriptBench()
     script = [b"EVAL", b"up", b"1", b"n"]
-    spec = bench.machine.table.by_name[b"EVAL"]
     peers = [bench.peer() for _ in range(3)]
     for peer, request_id in zip(peers, (b"a", b"a", b"b"), strict=True):
         peer.is_trusted = True
-        bench.connections.submit(peer, [wrapped(request_id, spec, script)], None)
+        bench.connections.submit(peer, [wrapped(bench.machine.table, request_id, script)], None)
     bench.run(bench.peer(), "PING")
     assert [peer.taken() for peer in peers] == [[1], [1], [2]]
     twin = replica_of(bench)

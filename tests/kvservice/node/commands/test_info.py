@@ -110,7 +110,7 @@ def test_raft_tells_where_the_log_is() -> None:
         "raft_voters": "n1",
         "raft_learners": "",
         "raft_quarantined": "0",
-        "redan_feature_level": "3",
+        "redan_feature_level": "4",
         "raft_cluster_settings": "",
         "raft_read_mode": "linearizable",
         "raft_requests_remembered": "0",

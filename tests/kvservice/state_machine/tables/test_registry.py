@@ -124,7 +124,7 @@ def test_a_snapshot_without_tables_is_to_the_byte_that_of_the_released_version()
         content.update(chunk)
     assert content.hexdigest() == released
     assert meta_of(ours).format_version == 2
-    assert meta_of(machine_with(notes=1)).format_version == 4
+    assert meta_of(machine_with(notes=1)).format_version == 5
 
 
 def test_machines_whose_tables_differ_are_told_apart_within_a_second_of_writes() -> None:
