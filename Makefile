@@ -39,9 +39,13 @@ RUNS ?= 1000
 HOURS ?= 0.1
 # Runs with three shards, each of which takes many times as long.
 SHARD_RUNS ?= 40
+# The duration of fuzzing for each parser, and its seed, which the output names.
+FUZZ_SECONDS ?= 600
+FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
 NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations nightly-shard-simulations \
-	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations
+	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
+	test-sanitizers fuzz
 
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
@@ -49,6 +53,11 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
 	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
 	tests/system/test_durability.py
+
+# Together these run every compiled module.
+SANITIZED_TESTS = $(addprefix tests/kvservice/,commands gateway grpc keyspace protocol rdb scripting state_machine structures \
+	dispatch/scripts) $(addprefix tests/persistence/test_,durable.py framing.py) \
+	$(addprefix tests/replication/test_,peer_transports.py wire_compiled.py)
 
 export PYTHON
 # Byte code is kept, also where the caller's environment forbids it: tests start hundreds of nodes, each of which would
@@ -223,6 +232,16 @@ s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
 .PHONY: test-security
 test-security: clients ## TLS on every port, users and their rights, secrets; with stock clients and ours
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
+
+.PHONY: test-sanitizers
+test-sanitizers: install ## The tests of the compiled modules, and short fuzzing, under ASan and UBSan; needs gcc
+	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not slow and not tools and not root and not nightly' -k 'not lupa and not fallback' \
+		$(SANITIZED_TESTS) $(PYTEST_ARGS)
+	$(MAKE) fuzz FUZZ_SECONDS=2
+
+.PHONY: fuzz
+fuzz: install ## Feed damaged inputs to each parser for FUZZ_SECONDS, under ASan and UBSan
+	TEST_FUZZ_SECONDS=$(FUZZ_SECONDS) TEST_FUZZ_SEED=$(FUZZ_SEED) .ci/sanitizers -n $(JOBS) -rP tests/fuzz $(PYTEST_ARGS)
 
 .PHONY: test-console
 test-console: console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console

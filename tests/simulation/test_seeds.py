@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -45,8 +46,6 @@ def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
         assert report.undecided == 0
     assert sum(report.acknowledged for report in reports) > 100, total_line(reports)
     assert sum(sum(report.faults.values()) for report in reports) > 50, total_line(reports)
-    for role in ("leaders", "followers") if is_built() else ():
-        assert sum(report.faults.get(f"command batches of {role}", 0) for report in reports) > 0
 
 
 @pytest.mark.parametrize(
@@ -136,6 +135,14 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
     world = World(seed, conditions)
     world.run(40)
     return world.events(), world.network.sent, world.ledger.acknowledged
+
+
+@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_repeats() -> None:
+    with closing(World(1)) as world:
+        world.run(40)
+    assert min(world.counts[f"command batches of {role}"] for role in ("leaders", "followers")) > 0
+    assert trace_of(1) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 
 def test_a_seed_says_all_that_happens() -> None:

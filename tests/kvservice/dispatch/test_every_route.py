@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 from array import array
-from functools import cache
-from itertools import count
+from contextlib import ExitStack, closing
+from functools import cache, cached_property, partial
+from itertools import count, product
 from random import Random
 from types import SimpleNamespace
 
@@ -24,12 +25,14 @@ from kvservice.protocol import reply_codec
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Status
 from kvservice.protocol.session import Routing
+from kvservice.settings.values import HostPort
 from kvservice.simulation.fronts import replies_in
 from kvservice.simulation.rules import digest_of
 from kvservice.state_machine.slot_check import OF_ALL_KEYS
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.declared_keys import SPECS, calls_of, key_positions, renamed, stores_before
+from tests.kvservice.dispatch.api_clients import FAILED, PROTOCOLS, ApiClients
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster
 from tests.kvservice.fake_node import START_MS, Bench
 from tests.kvservice.gateway.twin_nodes import SteppedNode
@@ -39,7 +42,8 @@ pytestmark = pytest.mark.slow
 
 CALLS = 2 * int(os.environ.get("TEST_CONVERSATIONS", "1"))
 TAG = b"{t}"
-LFU = {"maxmemory": 1 << 30, "maxmemory_policy": "allkeys-lfu"}
+FREE_PORT = {"grpc_addr": HostPort("127.0.0.1", 0)}
+LFU = {"maxmemory": 1 << 30, "maxmemory_policy": "allkeys-lfu", **FREE_PORT}
 LONG_WORD = b"x" * 70_000
 """Longer than the compiled front takes."""
 CALLING = b"return redis.pcall(unpack(ARGV))"
@@ -52,6 +56,7 @@ EXTREME_REPLIES = [
     b"return {{err = string.rep('\\255', 70000)}, {ok = ''}, {set = {[true] = true}}, {map = {[{}] = {}}}}",
 ]
 REQUEST_IDS = count()
+OPEN = ExitStack()
 
 
 class Route:
@@ -86,6 +91,18 @@ class Route:
         self._entry.connections.submit(self.client, commands, None)
         self.settle()
         return encode_resp2(self.client.taken())
+
+    def reply_to(self, call):
+        """Return a reply as the node has made it, before any protocol encodes it."""
+        peer = self._entry.peer()
+        peer.protocol = 3
+        self._entry.connections.submit(peer, [call], None)
+        self.settle()
+        return peer.taken()[0]
+
+    @cached_property
+    def apis(self) -> ApiClients:
+        return OPEN.enter_context(closing(ApiClients(self._entry, self.settle)))
 
     def prepare(self, writes) -> None:
         self.owner.connections.submit(self._operator, [[b"FLUSHALL"], *writes], None)
@@ -124,7 +141,7 @@ class Front(Route):
     """The leader, through a socket and the compiled front."""
 
     def __init__(self) -> None:
-        self._node = SteppedNode(has_front=True, **LFU)
+        self._node = OPEN.enter_context(closing(SteppedNode(has_front=True, **LFU)))
         self._connection = self._node.connect()
         self._connection.connection.is_trusted = True
         super().__init__([self._node.bench], self._node.bench, self._node.bench)
@@ -175,7 +192,7 @@ class Relay(Route):
     """The plain port of a node of another shard."""
 
     def __init__(self) -> None:
-        self._network = network = Network()
+        self._network = network = Network(**FREE_PORT)
         network.prepare()
         owner = network.add(1, "one", "b:1", **LFU)
         for node in network.nodes.values():
@@ -233,8 +250,11 @@ def route_of(kind) -> Route:
 @pytest.fixture(scope="module", autouse=True)
 def closing_sockets():
     yield
-    if is_built():
-        route_of(Front)._node.close()
+    forget_routes()
+
+
+def forget_routes() -> None:
+    OPEN.close()
     route_of.cache_clear()
 
 
@@ -300,6 +320,43 @@ def test_a_command_does_the_same_on_every_route(spec) -> None:
                     assert not differences, f"{kind.__name__} {form.__name__} {call!r:.200}: {differences!r:.600}"
 
 
+@pytest.mark.parametrize("spec", SPECS, ids=lambda spec: spec.name)
+def test_a_command_does_the_same_over_grpc_and_http(spec) -> None:
+    plain = route_of(Leader)
+    for writes, call in [*scenarios(spec)][CALLS - 1 :]:
+        if spec.blocking is not None and outcome(Leader, in_multi, spec, writes, call)["reply"] is None:
+            continue
+        plain.prepare(writes)
+        reply, effects = plain.reply_to(call), plain.effects()
+        is_exact = not (spec.reads_node_state or spec.name == "spop")
+        kinds = [kind for kind in (Leader, Follower, Relay) if applies(kind, alone, spec, call)]
+        for kind, (send, render), form in product(kinds, PROTOCOLS.items(), ("alone", "id", "transaction")):
+            route, where = route_of(kind), f"{kind.__name__} {send.__name__} {form} {call!r:.200}"
+            route.prepare(writes)
+            request_id = "" if form == "alone" else f"id{next(REQUEST_IDS)}"
+            ask = partial(send, route.apis, call, request_id, in_a_transaction=form == "transaction")
+            found, found_effects = ask(), route.effects()
+            if isinstance(reply, ErrorReply):
+                assert (found, found_effects["data"]) == (FAILED, effects["data"]), where
+            elif is_exact:
+                assert (found, found_effects) == (render(reply), effects), where
+            else:
+                assert found != FAILED, where
+            if request_id and spec.is_write:
+                assert (ask(), route.effects()["data"]) == (found, found_effects["data"]), where
+
+
+@pytest.mark.parametrize("source", EXTREME_REPLIES, ids=range(len(EXTREME_REPLIES)))
+def test_an_extreme_reply_fails_at_most_its_own_call_over_grpc_and_http(source: bytes) -> None:
+    script = [b"EVAL", b"redis.call('INCR', KEYS[1]) " + source, b"1", TAG]
+    for kind, send in product((Leader, Follower, Relay), PROTOCOLS):
+        route, request_id = route_of(kind), f"id{next(REQUEST_IDS)}"
+        route.prepare([])
+        for each in ("", request_id, request_id):
+            send(route.apis, script, each, in_a_transaction=False)
+        assert route.ask([[b"GET", TAG]]) == b"$1\r\n2\r\n"
+
+
 def check_extreme_reply(source: bytes, kinds) -> None:
     for name in (b"EVAL_RO", b"EVAL"):
         for kind in kinds:
@@ -325,6 +382,4 @@ def test_the_check_finds_a_reply_that_cannot_be_encoded_for_a_follower(monkeypat
         with pytest.raises(RecursionError):
             check_extreme_reply(EXTREME_REPLIES[0], [Follower])
     finally:
-        closing = route_of(Front)._node.close if is_built() else int
-        closing()
-        route_of.cache_clear()
+        forget_routes()

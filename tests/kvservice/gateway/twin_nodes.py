@@ -37,7 +37,10 @@ class PythonClient(asyncio.Transport):
         connection.fd = 0
 
     def send(self, commands):
-        self.connection.data_received(encode_commands(commands))
+        self.send_bytes(encode_commands(commands))
+
+    def send_bytes(self, data):
+        self.connection.data_received(data)
 
     def leave(self):
         if not self.connection.eof_received():
@@ -54,6 +57,9 @@ class PythonClient(asyncio.Transport):
         if not self._is_closed:
             self._is_closed = True
             self._node.bench.soon.append(lambda: self.connection.connection_lost(None))
+
+    def pause_reading(self):
+        pass
 
     def is_closing(self):
         return self._is_closed
@@ -76,7 +82,10 @@ class FrontClient:
         node.gate.connect(self.served, connection)
 
     def send(self, commands):
-        self.socket.sendall(encode_commands(commands))
+        self.send_bytes(encode_commands(commands))
+
+    def send_bytes(self, data):
+        self.socket.sendall(data)
         self._node.gate._poll()
 
     def leave(self):
@@ -108,7 +117,7 @@ class SteppedNode:
         self.gate = Gate(bench.connections, self._limits, self._loop) if has_front else None
         if self.gate is not None:
             self.gate.config_changed()
-        self._clients = []
+        self.clients = []
 
     @staticmethod
     def _fail(context):
@@ -116,8 +125,8 @@ class SteppedNode:
 
     def connect(self):
         connection = CountingConnection(self.bench.connections, self._limits, self._loop, self._outbox)
-        self._clients.append((PythonClient if self.gate is None else FrontClient)(self, connection))
-        return self._clients[-1]
+        self.clients.append((PythonClient if self.gate is None else FrontClient)(self, connection))
+        return self.clients[-1]
 
     def turn(self):
         """Run the event loop until it is idle."""
@@ -141,6 +150,6 @@ class SteppedNode:
         return client.taken()
 
     def close(self):
-        for client in self._clients if self.gate is not None else ():
+        for client in self.clients if self.gate is not None else ():
             client.socket.close()
             client.served.close()

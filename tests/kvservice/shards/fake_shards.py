@@ -81,13 +81,13 @@ class Node(Bench):
 class Network:
     """The transport of all nodes. It starts with shard 0 at ``a:1``."""
 
-    def __init__(self) -> None:
+    def __init__(self, **settings_of_home: object) -> None:
         self.nodes: dict[str, Node] = {}
         self.in_flight: deque[Callable[[], object]] = deque()
         self.silent: set[str] = set()
         """The streams that were dialed to these addresses carry nothing."""
         self.dialed: list[str] = []
-        self.home = self.add(0, "home", "a:1")
+        self.home = self.add(0, "home", "a:1", **settings_of_home)
 
     def add(self, number: int, cluster_id: str, address: str, **settings: object) -> Node:
         node = self.nodes[address] = Node(self, number, cluster_id, address, **settings)

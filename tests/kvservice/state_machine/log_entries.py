@@ -267,7 +267,7 @@ class Entries:
             "redan.needs.newer.version": lambda: raising(2),
             "redan.needs.newer.version.3": lambda: raising(3),
             "redan.needs.newer.version.4": lambda: raising(4),
-            "redan.databases": lambda: [b"REDAN.DATABASES", b"%d" % (len(self.machine.databases) - pick([0, 1]))],
+            "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if self.machine.context.database_count == 2 else b"2"],
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
             "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *pick([

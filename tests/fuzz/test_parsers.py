@@ -1,0 +1,227 @@
+"""Each parser that this project has written gets damaged copies of the inputs of other tests.
+
+It must refuse them with its own error, or give the result of its reference. Errors of memory show only in the build of
+`make test-sanitizers`. TEST_FUZZ_SECONDS sets the time for each parser, and TEST_FUZZ_SEED repeats a run.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from io import BytesIO
+from random import Random
+
+import grpc
+import pytest
+
+from kvservice.commands.generic.dump import FOOTER_BYTES, payload_of
+from kvservice.commands.internal import importing
+from kvservice.errors import RedanError
+from kvservice.gateway.gate import is_built
+from kvservice.migration.buffer import Buffer
+from kvservice.migration.errors import MigrationError
+from kvservice.migration.rdb_reader import Keys, RdbReader
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import OK
+from kvservice.settings.values import HostPort
+from persistence.errors import StorageError
+from persistence.record import decode_records, encode_records
+from replication import wire
+from tests.fuzz.mutations import mutated
+from tests.harness.disk import FaultyDisk
+from tests.harness.inprocess import InProcess
+from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
+from tests.kvservice.dispatch.api_clients import ApiClients
+from tests.kvservice.gateway import test_front_twin
+from tests.kvservice.gateway.twin_nodes import SteppedNode
+from tests.kvservice.grpc import test_batch_wire, test_fast_path
+from tests.kvservice.migration.servers import RECORDED as FILES
+from tests.kvservice.scripting.hosts import engine_with, evaluate
+from tests.kvservice.scripting.test_twins import PATTERN_PARTS
+from tests.persistence.logs import entry, log_of, read_back, segment_paths
+from tests.replication import test_wire_compiled
+
+SECONDS = float(os.environ.get("TEST_FUZZ_SECONDS", "0"))
+SEED = int(os.environ.get("TEST_FUZZ_SEED", "1"))
+INPUTS_MIN = 200
+INPUT_BYTES_MAX = 20_000
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + 2 * SECONDS)]
+needs_compiled = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+
+
+def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], object]) -> None:
+    """Try damaged inputs. Some must be accepted and some refused, or they have not reached far into the parser."""
+    rng, until = Random(SEED), time.monotonic() + SECONDS
+    tried = accepted = 0
+    while tried < INPUTS_MIN or time.monotonic() < until:
+        data = mutated(rng, inputs)
+        try:
+            accepted += bool(is_accepted(data))
+        except Exception as error:
+            error.add_note(f"seed {SEED}, input {tried}: {data!r:.2000}")
+            raise
+        tried += 1
+    print(f"\nfuzzed {name}: seed {SEED}, {tried:,} inputs, {accepted:,} accepted")
+    assert 0 < accepted < tried
+
+
+@needs_compiled
+def test_resp_is_answered_by_the_compiled_front_as_by_python():
+    names = {"s": "s", "l": "l", "z": "z", "h": "h", "n": 7}
+    lines = [line.format(**names).encode().split() for line in (*test_front_twin.WRITES, *test_front_twin.READS)]
+    inputs = [encode_commands(lines[at : at + count]) for at in range(len(lines)) for count in (1, 3)]
+    inputs += [encode_commands([[b"MULTI"], line, [b"EXEC"]]) for line in lines]
+    inputs += [b" ".join(line) + b' "a\\x00"\r\n' for line in lines[:5]]
+    nodes = []
+
+    def is_answered(data: bytes) -> bool:
+        if not nodes or len(nodes[0].bench.node.log) > 500 or len(nodes[0].clients) > 200:
+            for node in nodes:
+                node.close()
+            nodes[:] = SteppedNode(has_front=True), SteppedNode(has_front=False)
+        received = []
+        for node in nodes:
+            client = node.connect()
+            client.send_bytes(data)
+            node.settle()
+            received.append(client.taken())
+        assert received[0] == received[1]
+        return received[0] and b"-ERR" not in received[0]
+
+    try:
+        fuzz("RESP", inputs, is_answered)
+    finally:
+        nodes[0].close()
+
+
+def test_dump_payloads():
+    keys = InProcess()
+
+    def is_restored(body: bytes) -> bool:
+        reply = keys.run(b"RESTORE", b"k", 0, payload_of(body), b"REPLACE")
+        if reply == OK and keys.say("EXISTS k"):
+            assert keys.run(b"RESTORE", b"k", 0, keys.say("DUMP k"), b"REPLACE") == OK
+        return reply == OK
+
+    bodies = [case.payload[:-FOOTER_BYTES] for case in PAYLOADS if len(case.payload) < INPUT_BYTES_MAX]
+    fuzz("DUMP", bodies, is_restored)
+
+
+def test_rdb_files():
+    keys, spec = InProcess(), TABLE.find_any(importing.KEYS)
+    # A checksum of zero is not checked.
+    inputs = [path.read_bytes()[:-8] + bytes(8) for path in sorted(FILES.glob("*.rdb"))]
+    inputs += [
+        b"REDIS0011\xfe\x00%b\x01k%b\xff%b" % (case.payload[:1], case.payload[1:-FOOTER_BYTES], bytes(8))
+        for case in PAYLOADS
+    ]
+
+    def is_imported(content: bytes) -> bool:
+        try:
+            for part in RdbReader(Buffer(BytesIO(content).read)).parts():
+                if isinstance(part, Keys):
+                    flags = b"%d" % importing.REPLACE
+                    spec.run(keys.context, [importing.KEYS, flags, b"1000", b"1000000", part.records])
+        except (MigrationError, RedanError):
+            return False
+        for key in keys.say("KEYS *"):
+            assert keys.run(b"RESTORE", key, 0, keys.run(b"DUMP", key), b"REPLACE") == OK
+            keys.run(b"DEL", key)
+        return True
+
+    fuzz("RDB", [content for content in inputs if len(content) < INPUT_BYTES_MAX], is_imported)
+
+
+def test_protobuf_between_nodes_and_of_pipelines():
+    rng = Random(0)
+    inputs = [wire.encode_request([test_wire_compiled.message(rng) for _ in range(2)]) for _ in range(100)]
+    inputs += [test_batch_wire.encoded(test_batch_wire.SETS[:count], count, 1) for count in (3, 20)] * 25
+
+    def is_decoded(raw: bytes) -> bool:
+        results = []
+        for decode in (wire.decode_request, wire._decode_with_protobuf):
+            with suppress(wire.WireError):
+                results.append(repr(tuple(decode(raw))))
+        assert results in ([], results[:1] * 2)
+        return test_batch_wire.check(raw) or results
+
+    fuzz("protobuf of peers and pipelines", inputs, is_decoded)
+
+
+def test_protobuf_of_get_and_set():
+    node = SteppedNode(has_front=False, grpc_addr=HostPort("127.0.0.1", 0), maxmemory=1 << 26)
+    requests = [request for _method, request in test_fast_path.REQUESTS.values()]
+    inputs = [request if isinstance(request, bytes) else request.SerializeToString() for request in requests]
+
+    def is_answered(raw: bytes) -> bool:
+        answered = False
+        for method in ("Get", "Set"):
+            try:
+                answered |= bool(clients.call_with_bytes(method, raw))
+            except grpc.RpcError as error:
+                assert error.code().name not in ("UNKNOWN", "UNAVAILABLE"), error  # noqa: PT017
+        return answered
+
+    with closing(ApiClients(node.bench, node.settle)) as clients:
+        fuzz("protobuf of Get and Set", inputs, is_answered)
+
+
+def test_log_frames():
+    records = [entry(index, 30 * index) for index in range(1, 9)]
+    disk = log_of(*records)
+    [path] = segment_paths(disk)
+    whole = disk.content(path)
+
+    def is_opened(start: bytes) -> bool:
+        with suppress(ValueError):
+            decode_records(start)
+        try:
+            found = read_back(FaultyDisk({path: start.ljust(len(whole), b"\0")}))
+        except StorageError:
+            return False
+        assert found == records[: len(found)]
+        return True
+
+    fuzz("log frames", [whole.rstrip(b"\0")] * 4 + [encode_records(records)], is_opened)
+
+
+DOCUMENT = (
+    "{a = {1, -2.5, 'text', true, {}}, [string.rep('k', 40)] = 2^40, e = '\\0\\n\"\\195\\169', n = {x = {y = -70000}}}"
+)
+CODECS = """
+local decoded = 0
+for decode, encode in pairs({[cjson.decode] = cjson.encode, [cmsgpack.unpack] = cmsgpack.pack}) do
+  local ok, value = pcall(decode, ARGV[1])
+  if ok then decoded = decoded + 1 pcall(encode, value) end
+end
+pcall(cmsgpack.unpack_limit, ARGV[1], 2, 1)
+pcall(struct.unpack, ARGV[1]:sub(1, 12), ARGV[1])
+pcall(struct.size, ARGV[1]:sub(1, 12))
+return decoded
+"""
+PATTERNS = """
+local pattern, text = ARGV[1]:sub(1, 24), 'aab1 (a(b)) ]-A\\0\\n' .. ARGV[1]:sub(-8)
+pcall(string.match, text, pattern, -5)
+pcall(string.gsub, text, pattern, ARGV[1]:sub(-4))
+pcall(function() for _ in text:gmatch(pattern) do end end)
+return pcall(string.find, text, pattern)
+"""
+
+
+@needs_compiled
+def test_lua_codecs():
+    engine = engine_with("compiled")
+    inputs = [evaluate(engine, f"return {encode}({DOCUMENT})") for encode in ("cjson.encode", "cmsgpack.pack")] * 3
+    inputs += [b'["\\ud83d\\ude00\\u00e9", 1e308, -0.1E-5, null]', b">I2i8bsc0!4dxf"]
+    fuzz("Lua's codecs", inputs, lambda data: evaluate(engine, CODECS, data))
+
+
+@needs_compiled
+def test_lua_patterns():
+    engine, rng = engine_with("compiled"), Random(0)
+    inputs = ["".join(rng.choices(PATTERN_PARTS, k=4)).encode("latin-1") for _ in range(500)]
+    fuzz("Lua's patterns", inputs, lambda data: evaluate(engine, PATTERNS, data))
