@@ -9,25 +9,56 @@ Leaves to the caller: healing all faults and finishing the plan first.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
 from kvservice.commands.internal.shard_copies import ADOPT, VERSION_STEP
+from kvservice.protocol.table import Args
+from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.environment import SECOND_US
+from kvservice.simulation.process import NodeHost
 from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.shard_rules import ShardRules
+from kvservice.simulation.shard_streams import Routes
 from kvservice.state_machine.shard_plan import HOME, Plan
-
-if TYPE_CHECKING:
-    from kvservice.simulation.sharded_world import Shard, ShardedWorld
 
 STEP_US: Final = 50_000
 STEPS_MAX: Final = 1200
 ALONE_US: Final = 8 * SECOND_US
 """Longer than a starting node tries the other shards."""
+
+
+class Shard(Protocol):
+    """One Raft group (simulation/sharded_world)."""
+
+    number: int
+    cluster_id: str
+    hosts: dict[str, NodeHost]
+
+    def ask_leader(self, commands: list[Args]) -> bool:
+        """Let the leader run internal commands."""
+
+
+class ShardedWorld(Shard, Protocol):
+    """Shard 0, and what the shards have in common."""
+
+    clock: VirtualClock
+    random: Random
+    routes: Routes
+    shard_rules: ShardRules
+
+    @property
+    def shards(self) -> Sequence[Shard]:
+        """All shards, by number."""
+
+    @property
+    def plan(self) -> Plan | None:
+        """The newest plan that shard 0 has applied."""
 
 
 def replace_a_shard(world: ShardedWorld) -> bool:
@@ -38,7 +69,6 @@ def replace_a_shard(world: ShardedWorld) -> bool:
         return False
     shard = world.random.choice(owners[1:])
     others, new_id = [each for each in owners if each is not shard], f"{shard.cluster_id}+"
-    world.trace("-- shard %d is lost, and %s is adopted", shard.number, new_id)
 
     def is_known_to(some: Shard) -> bool:
         plan = world.shard_rules.shards[some.number].plan
@@ -64,7 +94,6 @@ def replace_a_shard(world: ShardedWorld) -> bool:
     shard.cluster_id = new_id
     _start(shard)
     _until(world, partial(adopt_at, shard), "the new shard does not take the plan")
-    world.count("adoptions")
     return True
 
 

@@ -356,6 +356,8 @@ class ShardedWorld(Shard):
     def _liveness(self) -> None:
         self._finish_plan_and_compare()
         if self._adopts and replace_a_shard(self):
+            self.count("adoptions")
+            self.trace("-- a shard has been replaced")
             self._finish_plan_and_compare()
 
     def _finish_plan_and_compare(self) -> None:

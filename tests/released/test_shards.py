@@ -15,6 +15,7 @@ from tests.harness.shard_processes import ShardProcesses
 from tests.released.programs import TODAY, released_program
 from tests.released.releases import having, label, own_ports, unpack
 from tests.system.test_shard_copies import ctl, keys_of, restored_cluster
+from tests.system.test_shard_moves import make_leader
 
 PEER_PORTS = (17411, 17412)
 KEYS = 1500
@@ -75,10 +76,13 @@ def test_two_shards_are_upgraded_node_by_node_under_writes_and_a_slot_move(tmp_p
                     assert node.stop() == 0
                     TODAY.is_run_by(node)
                     node.start()
-                if number == 0:
-                    # Slots move in both directions between the new shard and the old one.
-                    cluster.shard_ctl("move", "0-999", "--to", "1")
-                    cluster.shard_ctl("move", "15000-15999", "--to", "0")
+                    if (number, node.name) == (0, "n2"):
+                        # Slots move in both directions between a new leader and the old shard. Once all nodes of one
+                        # shard are new, its feature level rises, and moves wait for the other.
+                        make_leader(shard, node)
+                        cluster.shard_ctl("move", "0-999", "--to", "1")
+                        cluster.shard_ctl("move", "15000-15999", "--to", "0")
+            cluster.shard_ctl("move", "0-499", "--to", "0")
             writer.wait_for(30)
             acknowledged = writer.stop()
         for shard in cluster.shards.values():
