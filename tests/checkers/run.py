@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from tests.checkers.checker import Checker
-from tests.checkers.cluster import PATIENCE_S, Cluster, StuckError
+from tests.checkers.cluster import Cluster, StuckError
 from tests.checkers.coordination import Coordination
 from tests.checkers.equality import Equality
 from tests.checkers.faults import FAULTS, LINK_FAULTS, LONG_FAULTS, SHARD_FAULTS, Injector
@@ -28,6 +28,8 @@ CHECKERS: dict[str, type[Checker]] = {
     "late-reads": LateReads,
 }
 ATTEMPTS_OF_A_FAULT = 4
+SEARCH_S = 400.0
+"""How long a run waits for a planted bug. On a busy machine, few pauses hit a leader between append and commit."""
 
 
 def run(plan: Plan, parent: Path = BUILD / "checkers") -> Report:
@@ -84,7 +86,7 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
         awaited = plan.until_found - report.kinds
         if DEFECT_IN_LOG in awaited and cluster.defects():
             awaited -= {DEFECT_IN_LOG}
-        is_searching = awaited and report.seconds < PATIENCE_S
+        is_searching = awaited and report.seconds < SEARCH_S
         # However slow the machine is, shards have come and gone under the faults.
         has_moved = plan.shards == 1 or report.faults["remove-shard"] or "plan is stuck" in report.kinds
         return report.seconds >= plan.seconds and not owed and not is_searching and bool(has_moved)
