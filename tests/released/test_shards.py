@@ -67,6 +67,7 @@ def test_a_backup_of_shards_restores_each_key_once(archive: Path, tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # Twelve starts, half of them without compiled modules.
 def test_two_shards_are_upgraded_node_by_node_under_writes_and_a_slot_move(tmp_path: Path) -> None:
     with ShardProcesses(tmp_path, 2, 3, program=released_program("1d930c6")) as cluster:
         with Writer(cluster[0]) as writer:
