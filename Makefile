@@ -54,10 +54,11 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
 	tests/system/test_durability.py
 
-# Together these run every compiled module.
-SANITIZED_TESTS = $(addprefix tests/kvservice/,commands gateway grpc keyspace protocol rdb scripting state_machine structures \
-	dispatch/scripts) $(addprefix tests/persistence/test_,durable.py framing.py) \
-	$(addprefix tests/replication/test_,peer_transports.py wire_compiled.py)
+# The tests that aim at compiled modules. PYTEST_ARGS adds others.
+SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
+	gateway/test_front_twin.py grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py \
+	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
+	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_wire_compiled.py
 
 export PYTHON
 # Byte code is kept, also where the caller's environment forbids it: tests start hundreds of nodes, each of which would

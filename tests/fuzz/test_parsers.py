@@ -203,8 +203,9 @@ pcall(struct.unpack, ARGV[1]:sub(1, 12), ARGV[1])
 pcall(struct.size, ARGV[1]:sub(1, 12))
 return decoded
 """
+# The pattern is short because matching can take exponential time, and this engine has no time limit.
 PATTERNS = """
-local pattern, text = ARGV[1]:sub(1, 24), 'aab1 (a(b)) ]-A\\0\\n' .. ARGV[1]:sub(-8)
+local pattern, text = ARGV[1]:sub(1, 12), 'aab1 (a(b)) ]-A\\0\\n' .. ARGV[1]:sub(-8)
 pcall(string.match, text, pattern, -5)
 pcall(string.gsub, text, pattern, ARGV[1]:sub(-4))
 pcall(function() for _ in text:gmatch(pattern) do end end)
