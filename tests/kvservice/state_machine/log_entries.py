@@ -159,9 +159,6 @@ class Entries:
         self._count += 1
         return b"%d" % self._count
 
-    def _offered(self):
-        return self._recent([name for name in self._waits if name.endswith(OFFERED)] or [OFFERED])
-
     def _new_name(self, known, suffix=b""):
         known.append(self.pick(LIVES) + self._unique() + suffix)
         return known[-1]
@@ -190,7 +187,10 @@ class Entries:
 
     def _waiting(self, name, make):
         command = f"REDAN.WAIT.{name.upper()}".encode()
-        return lambda: [command, self._new_name(self._waits, self.pick([b"", b"", OFFERED])), b"0", *make()]
+        return lambda: [command, self._new_name(self._waits, self._suffix_of_wait()), b"0", *make()]
+
+    def _suffix_of_wait(self):
+        return b""
 
     def _with_request_id(self, name, make):
         """Return what makes a command with a request id, which now and then repeats an earlier one."""
@@ -266,10 +266,6 @@ class Entries:
             "redan.hear.not": lambda: [b"REDAN.HEAR.NOT", LIVES[1]],
             "redan.needs.newer.version": lambda: raising(2),
             "redan.needs.newer.version.3": lambda: raising(3),
-            "redan.needs.newer.version.4": lambda: raising(4),
-            "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if self.machine.context.database_count == 2 else b"2"],
-            "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
-            "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
             "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *pick([
                 [*limits, b"\x00\x01a\x02hi"],
                 # With held deadlines: a hash in which one field has expired, and one has no deadline.
@@ -306,3 +302,22 @@ class Entries:
             "redan.inorder": lambda: words("REDAN.INORDER a c"),
             "redan.deleterange": lambda: words("REDAN.DELETERANGE a c 1"),
         }  # fmt: skip
+
+
+class EntriesOfLevel4(Entries):
+    """Also the commands that need feature level 4. ``Entries`` has only those that the last release can replay."""
+
+    def _suffix_of_wait(self):
+        return self.pick([b"", b"", OFFERED])
+
+    def _offered(self):
+        return self._recent([name for name in self._waits if name.endswith(OFFERED)] or [OFFERED])
+
+    def _of_nodes(self):
+        context = self.machine.context
+        return super()._of_nodes() | {
+            "redan.needs.newer.version.4": lambda: raising(4),
+            "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if context.database_count == 2 else b"2"],
+            "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
+            "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
+        }

@@ -16,9 +16,6 @@ from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Ob
 
 pytestmark = pytest.mark.skipif(fast_path is None, reason="the compiled modules are not built or not wanted here")
 
-OF_LEVELS = (b"REDAN.NEEDS", b"REDAN.DATABASES")
-"""The commands that would raise the level of a run, or need a higher one."""
-
 
 def at_level(level):
     machine = Machine(TABLE, 3, Random)
@@ -60,7 +57,7 @@ def test_random_entries_replay_as_their_commands_run(level, seed):
     for _ in range(400):
         commands = entries.entry() + [entries.makers["redan.exec"]()] * entries.pick([0, 1])
         stamp_ms += entries.pick([0, 1, 20, 200])
-        compare(called, compiled, stamp_ms, [each for each in commands if not each[0].startswith(OF_LEVELS)])
+        compare(called, compiled, stamp_ms, [each for each in commands if not each[0].startswith(b"REDAN.NEEDS")])
 
 
 def test_blocked_clients_are_served_after_a_transaction_and_not_within_it():

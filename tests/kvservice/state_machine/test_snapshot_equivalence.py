@@ -20,7 +20,7 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
+from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, words
 from tests.kvservice.state_machine.shard_entries import ShardEntries
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
@@ -91,7 +91,7 @@ def compared(seed):
     """Run one log; return which commands succeeded, and which tables changed while they had come from a snapshot."""
     running = Observed(Machine(TABLE, 3, Random))
     running.apply(START_MS, [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % NEWEST_LEVEL]])
-    kind, count = (ShardEntries, SHARD_ENTRIES) if seed in SHARD_SEEDS else (Entries, ENTRIES)
+    kind, count = (ShardEntries, SHARD_ENTRIES) if seed in SHARD_SEEDS else (EntriesOfLevel4, ENTRIES)
     entries, stamp_ms = kind(running.machine, seed), START_MS
     recent, lasting, used, before = deque(maxlen=FOLLOWED), [], Counter(), {}
     for number in range(count):
