@@ -32,6 +32,7 @@ TELLS_WHAT_PASSES = {
     "debug",
     "command",
     "time",
+    "lastsave",
     "config",
     "cluster",
     "acl",
