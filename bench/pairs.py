@@ -1,9 +1,9 @@
 """Checkouts of Redan against each other: a cluster of each runs all the time, and short loads go to them in turn.
 
 Usage: python -m bench.pairs [--rounds N] [--nodes N] [--keys N] [--load "KIND CLIENTS PIPELINE AMOUNT"]… TREE TREE….
-A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set or get (redis-benchmark, AMOUNT
-requests), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that waits for
-each reply is ``--load "set 1 1 500"``.
+A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set, get or script (AMOUNT requests
+by redis-benchmark), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that
+waits for each reply is ``--load "set 1 1 500"``.
 
 What a host does to a machine of its own lasts for minutes and changes rates by a quarter, so medians of runs that
 follow each other differ by 5 to 10 % where nothing has changed. Here a round takes seconds, every tree has its turn in
@@ -29,7 +29,7 @@ from typing import Final, NamedTuple, cast
 try:
     from bench.lib.clusters import RedanCluster
     from bench.lib.go_load import Target, build, run_grpc_load
-    from bench.lib.load import Command, run_load
+    from bench.lib.load import Command, read_output, run_load
     from bench.lib.servers import allow_many_connections, cpu_seconds
 except ModuleNotFoundError as error:
     if error.name != "bench.lib":
@@ -37,10 +37,14 @@ except ModuleNotFoundError as error:
     # A `Member` runs this file with the modules of its own checkout, and older checkouts have no bench/lib.
     from bench.clusters import RedanCluster
     from bench.go_load import Target, build, run_grpc_load
-    from bench.load import Command, run_load
+    from bench.load import Command, read_output, run_load
     from bench.servers import allow_many_connections, cpu_seconds
 
-LOADS: Final = ("set 50 16 150000", "set 50 1 30000", "get 50 1 40000", "redan 50 1 1.2", "redan-pipeline 50 1 1.2")
+LOADS: Final = (
+    "set 50 16 150000", "set 50 1 30000", "get 50 1 40000", "script 50 1 10000", "redan 50 1 1.2",
+    "redan-pipeline 50 1 1.2",
+)  # fmt: skip
+SCRIPT: Final = "redis.call('GET', KEYS[1]) return redis.call('HINCRBY', KEYS[2], 'count', 1)"
 WARM_UP_DRAWS: Final = 12
 """So many SETs for each key come first, so that every key exists."""
 MICROSECONDS: Final = 1_000_000
@@ -130,6 +134,11 @@ def run_one(cluster: RedanCluster, leader: int, program: Path, load: str, keys: 
             keys=keys,
         )
         return found.rate, requests
+    if kind == "script":
+        line = ["redis-benchmark", "-p", str(cluster.resp_ports[leader]), "-n", amount, "-P", pipeline, "-c", clients]
+        line += ["-r", str(keys), "EVAL", SCRIPT, "2", "key:__rand_int__", "hash:__rand_int__"]
+        ran = subprocess.run(line, capture_output=True, text=True, check=True)
+        return read_output(ran.stdout, ran.stderr).rate, int(amount)
     endpoint = [cluster.endpoints[leader]]
     written = run_grpc_load(program, cast(Target, kind), endpoint, clients=int(clients), seconds=float(amount))
     return written.rate, written.writes

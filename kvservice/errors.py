@@ -392,3 +392,14 @@ class LeadershipLost(OutcomeUnknownError):
 
     reason = "LEADERSHIP_LOST"
     default_text = "outcome: leadership moved while the write was in flight, and it may have been applied"
+
+
+def forget_frames(exception: BaseException | None) -> None:
+    """Drop the tracebacks of a handled exception and of those that led to it.
+
+    Their frames hold a command's arguments and replies, and often the exception itself. That cycle would keep large
+    values until the next garbage collection, which counts objects and not bytes.
+    """
+    while exception is not None:
+        exception.__traceback__ = None
+        exception = exception.__context__

@@ -51,7 +51,11 @@ cdef class Transport:
             return self._tls.context
         if name == "socket":
             return self._socket
-        return getattr(self._socket, "get" + name)() if name in ("peername", "sockname") else default
+        try:
+            return getattr(self._socket, "get" + name)() if name in ("peername", "sockname") else default
+        except OSError:
+            # The client has reset the connection. asyncio's transports answer the same.
+            return default
 
     def set_write_buffer_limits(self, high: int) -> None:
         """Set the buffered output above which the protocol's ``pause_writing`` is called."""

@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword
+from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, user_of
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.status import status_of
@@ -137,23 +137,10 @@ class Gate:
         if isinstance(exception, grpc.aio.InternalError):
             raise exception
         if isinstance(exception, RedanError):
-            _free_frames(exception)
+            forget_frames(exception)
             return exception
         self._on_defect(method, exception)
         return InternalError(f"internal error in {method}: {type(exception).__name__}")
-
-
-def _free_frames(exception: BaseException | None) -> None:
-    """Cut an exception's traceback, so that it no longer keeps the frames of finished functions alive.
-
-    A task and its exception refer to each other, so the replies in those frames would otherwise stay in memory until
-    the next garbage collection.
-    """
-    while exception is not None:
-        step = exception.__traceback__
-        while step is not None:
-            step.tb_next, step = None, step.tb_next
-        exception = exception.__context__
 
 
 class Outcome:
@@ -177,7 +164,7 @@ def counted(gate: Gate, stats: MethodStats) -> Any:
         # The client went away or its deadline passed; the two look the same here, and a write to a client that has
         # just gone is an InternalError.
         outcome.code = "CANCELLED"
-        _free_frames(gone)
+        forget_frames(gone)
         raise CancelledError from gone
     finally:
         stats.running -= 1

@@ -59,6 +59,9 @@ KINDS: Final = {
     "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
+    "process_memory": Kind(
+        60, "a-process-is-far-larger-than-its-data", "A member uses far more memory than its data needs."
+    ),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
     "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
     "client_certificate": Kind(0, "a-certificate-ends", "The certificate for clients expires within 30 days."),
@@ -110,6 +113,8 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, *_for(facts, DISABLE, facts.node))
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
+        if report.oversized_bytes:
+            yield _oversized(name, report)
         if report.rotating:
             yield _rotation(name, report.rotating)
 
@@ -260,6 +265,15 @@ def _of_memory(facts: Facts) -> Alarm | None:
         return _alarm("memory", "", "Memory is full: writes are refused", text, command, level="down")
     title = "Memory is full: keys are evicted" if facts.recent.evicted else "Memory is nearly full"
     return _alarm("memory", "", title, text, command)
+
+
+def _oversized(name: str, report: Report) -> Alarm:
+    text = (
+        f"Its process takes {human_size(report.oversized_bytes)} for {human_size(report.memory_bytes)} of data, and "
+        "maxmemory does not limit the rest. INFO memory shows what clients and lazy free hold. If they do not explain "
+        "it, restart the node while the others are up."
+    )
+    return _alarm("process_memory", name, f"{name} uses far more memory than its data needs", text)
 
 
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:

@@ -44,6 +44,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0
     memory_bytes_max: int = 0
+    oversized_bytes: int = 0
+    """The resident memory of the process if that is far more than its data explains, and otherwise 0."""
     policy: str = ""
     fsync: str = ""
     databases: int = 0

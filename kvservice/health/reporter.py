@@ -28,7 +28,11 @@ from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.security.client_tls import end_of
+from persistence.portable import resident_bytes
 
+DATA_FACTOR: Final = 2
+SPARE_BYTES: Final = 256 * 1024 * 1024
+"""A process may take this many times its data, for a snapshot, and this much more, for buffers and the log."""
 FILES_SECONDS: Final = 10.0
 """Interval between reads of disk usage and certificates; shorter than the usual scrape interval."""
 NOTABLE_MS: Final = 10
@@ -71,6 +75,7 @@ class Reporter:
         self._counted = (0, 0, 0)
         self._traffic = NO_TRAFFIC
         self._sync_buckets = list(node.wal_stats.sync_buckets)
+        self._resident_bytes = 0
         self._syncs, self._stalls = Peak(), Peak()
 
     def report(self) -> Report:
@@ -85,6 +90,8 @@ class Reporter:
             self._counted, self._traffic = counted, traffic_of(stats)
         names = self._members.configuration.members
         not_ready = list(self._health.reasons_not_ready())
+        used_bytes = node.machine.memory.used_bytes
+        explained_bytes = stats.startup_bytes + DATA_FACTOR * used_bytes + SPARE_BYTES
         return Report(
             version=REDAN_VERSION,
             started_s=node.started_s,
@@ -99,7 +106,8 @@ class Reporter:
             snapshot_failed=not node.snapshots.last_ok,
             write_defect_s=node.machine.context.write_defect_ms // 1000,
             is_unconfirmed=not node.is_shard_confirmed(),
-            memory_bytes=node.machine.memory.used_bytes,
+            memory_bytes=used_bytes,
+            oversized_bytes=self._resident_bytes if self._resident_bytes > explained_bytes else 0,
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,
             fsync=config.fsync,
@@ -126,9 +134,10 @@ class Reporter:
         return max([entry.microseconds // 1000 for entry in entries if entry.unix_s >= since_s], default=0)
 
     def _read_files(self) -> None:
-        """Read disk usage and certificates; runs in a thread. A value that cannot be read is left unchanged."""
+        """Read memory, disk usage and certificates; runs in a thread. A value that cannot be read is left unchanged."""
         try:
             with suppress(OSError):
+                self._resident_bytes = resident_bytes()
                 self._read_disk()
             self._read_certificates()
         finally:

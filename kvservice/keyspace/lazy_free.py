@@ -8,7 +8,7 @@ a slot are scattered over the heap, so freeing slot by slot keeps it fragmented 
 a second for 1 GiB. Long values are therefore freed in address order, and each call then takes a few milliseconds.
 
 Guarantees: one slice frees about the requested number of keys. Dicts that a running snapshot holds stay intact.
-Leaves to the caller: calling ``free_slice`` until nothing is left (process/housekeeping).
+Leaves to the caller: calling ``free_slice`` until nothing is left (process/lazy_freeing).
 """
 
 from __future__ import annotations
@@ -76,6 +76,12 @@ def waiting_keys(databases: Sequence[Database]) -> int:
     return flushed + sum(len(db.dropped) for db in databases)
 
 
+def waiting_bytes(databases: Sequence[Database]) -> int:
+    """Return an estimate of the memory that is not freed yet. It includes what a collection shares with a copy."""
+    flushed = sum(db.retired_key_bytes * sum(map(len, values)) for db in databases for values, _expires in db.retired)
+    return flushed + sum(value.cost for db in databases for value in db.dropped)
+
+
 def reset_freed_count(db: Database) -> None:
     """Reset ``lazyfreed_objects`` of INFO, which is ``flushed_keys`` minus the keys that are still waiting."""
     db.flushed_keys = waiting_keys([db])
@@ -97,15 +103,28 @@ def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues
     return any(map(has_pending_frees, databases))
 
 
-def _free_dropped(db: Database, budget: int) -> int:
+def free_newest(db: Database, count: int) -> None:
+    """Free the collections that were dropped last, up to ``count``, until one needs more than a slice.
+
+    That releases a version whose copy has taken its place, at the cost of what the two do not share.
+    """
+    for _ in range(min(count, len(db.dropped))):
+        if not _free_last(db):
+            return
+
+
+def _free_last(db: Database) -> bool:
+    """Free a part of the last dropped collection; return whether it has left the queue."""
     # Freeing empties the collection, so it is allowed only if nothing else refers to it.
-    is_unshared = _references_to_last(db.dropped) <= _UNSHARED
-    value = db.dropped[-1]
-    cost = value.cost
-    if is_unshared and value.free(BLOCKS_A_SLICE):
-        return 0
+    if _references_to_last(db.dropped) <= _UNSHARED and db.dropped[-1].free(BLOCKS_A_SLICE):
+        return False
     db.dropped.pop()
-    return budget - 1 - (cost - value.cost) // (BLOCKS_PER_KEY * BLOCK_BYTES)
+    return True
+
+
+def _free_dropped(db: Database, budget: int) -> int:
+    blocks = min(db.dropped[-1].cost // BLOCK_BYTES, BLOCKS_A_SLICE)
+    return budget - 1 - blocks // BLOCKS_PER_KEY if _free_last(db) else 0
 
 
 def _queue_large(db: Database, values: Iterable[Value]) -> None:

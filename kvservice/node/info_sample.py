@@ -13,7 +13,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.lazy_free import waiting_keys
+from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
 from kvservice.node.cluster_shape import followers
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
@@ -107,14 +107,20 @@ class Reading:
         return waiting_keys(self.databases)
 
     @cached_property
+    def bytes_to_free(self) -> int:
+        """An estimate of the memory that lazy free has not freed yet."""
+        return waiting_bytes(self.databases)
+
+    @cached_property
     def keys_to_save(self) -> int:
         """Keys that the running snapshot has to save; 0 if none is running."""
         return self.key_count if self.node.snapshots.in_progress else 0
 
     @cached_property
     def needed_bytes(self) -> int:
-        """The memory that the process should need: the program, the keyspace, client buffers and pending writes."""
-        return self.stats.startup_bytes + self.used_bytes + self.client_bytes + self.node.consensus.bytes_pending
+        """The memory that the process should need: the program, the keyspace, buffers, and what waits to be freed."""
+        waiting = self.node.consensus.bytes_pending + self.bytes_to_free
+        return self.stats.startup_bytes + self.used_bytes + self.client_bytes + waiting
 
     @property
     def fragmentation(self) -> float:
@@ -129,8 +135,12 @@ class Reading:
     @property
     def stale_percentage(self) -> float:
         """The percentage of the keys with a TTL that have expired and are not removed yet."""
-        due = sum(database.expiry.count_due(self.now_ms) for database in self.databases)
-        return 100 * ratio(due, sum(database.expiry_count for database in self.databases))
+        return 100 * ratio(self.expired_keys_stored, sum(database.expiry_count for database in self.databases))
+
+    @cached_property
+    def expired_keys_stored(self) -> int:
+        """An estimate of the keys that have expired and are not removed yet."""
+        return sum(database.expiry.count_due(self.now_ms) for database in self.databases)
 
     # -- once for each label -----------------------------------------------------------------------------------------
 

@@ -38,7 +38,6 @@ from kvservice.gateway.listener import Listener
 from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
-from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
@@ -50,6 +49,7 @@ from kvservice.observability.stats import Stats
 from kvservice.process import gc_policy, systemd
 from kvservice.process.defects import watch_loop
 from kvservice.process.housekeeping import Housekeeping
+from kvservice.process.lazy_freeing import LazyFreeing
 from kvservice.process.planes import Planes
 from kvservice.process.user_files import UserFiles
 from kvservice.process.value_limit import ValueLimit
@@ -70,11 +70,6 @@ EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
 DRAIN_POLL_SECONDS: Final = 0.005
-LAZY_FREE_KEYS: Final = 5000
-"""Keys of a flushed database that are freed in one turn: about 1 ms."""
-LAZY_FREE_BYTES: Final = 8 * 1024 * 1024
-"""A turn also frees at most this much memory: returning the pages of large values to the system takes a few ms."""
-LAZY_FREE_SECONDS: Final = 0.004
 
 log = Log("server")
 
@@ -113,9 +108,6 @@ class Server:
         self._is_draining = False
         self._is_announced = False
         self._disk_failure: StorageError | None = None
-        self._freed_values = LongValues()
-        self._is_freeing = False
-        """Whether lazy freeing is in progress."""
         self._has_failed = False
         """Whether a fatal error occurred, after which nothing may be acknowledged, snapshotted or sealed."""
 
@@ -262,7 +254,7 @@ class Server:
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
-            self._begin_lazy_free,
+            LazyFreeing(self.machine.databases, self.loop.call_later).begin,
             self._announce,
             self.connections.watches.tidy,
             self.replica.blocked.tidy,
@@ -300,24 +292,6 @@ class Server:
 
     def _tidy_orders(self) -> None:
         self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())
-
-    def _begin_lazy_free(self) -> None:
-        if not self._is_freeing and any(map(has_pending_frees, self.machine.databases)):
-            self._is_freeing = True
-            self._lazy_free()
-
-    def _lazy_free(self) -> None:
-        """Lazily free dropped data, one slice per turn, and return its memory to the system."""
-        retired = list(filter(has_pending_frees, self.machine.databases))
-        if retired:
-            key_bytes = max(each.retired_key_bytes for each in retired)
-            free_slice(retired, min(LAZY_FREE_KEYS, LAZY_FREE_BYTES // (key_bytes + 1) + 1), self._freed_values)
-        else:
-            self._freed_values.free_region()
-            allocator.give_back()
-            self._is_freeing = len(self._freed_values) > 0
-        if self._is_freeing:
-            self.loop.call_later(LAZY_FREE_SECONDS, self._lazy_free)
 
     def _config_changed(self, fields: frozenset[str]) -> None:
         set_level(self.config.log_level)

@@ -61,6 +61,6 @@ class CollectingSession(Session, Generic[Submission]):
         try:
             self.count_coming(memory_of(newest))
         except RedanError as error:
-            refusal = ErrorReply(error.with_traceback(None))
+            refusal = ErrorReply(error)
             self.collected[-len(newest) :] = [each if size_of(each) < SHARED_BYTES_MIN else refusal for each in newest]
         self._collected_bytes = self.coming_bytes

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
-from kvservice.errors import RedanError
+from kvservice.errors import RedanError, forget_frames
 
 
 class Status:
@@ -41,6 +41,7 @@ class ErrorReply:
     __slots__ = ("cause", "text")
 
     def __init__(self, cause: RedanError) -> None:
+        forget_frames(cause)
         self.cause = cause
         self.text = cause.line.encode("utf-8", "surrogateescape")
 

@@ -69,7 +69,7 @@ PIECE: Final = 500
 
 def needs_redis_8(stream: Stream) -> bool:
     """Return whether a stream has released entries or idempotent ids, which only type 27 holds."""
-    return stream.idempotence is not None or any(group.released for group in stream.groups.values())
+    return stream.idempotence is not None or any(group.released for group in stream.groups.shared.values())
 
 
 def stream_pieces(stream: Stream, *, portable: bool = False) -> Iterator[bytes]:
@@ -92,7 +92,7 @@ def stream_pieces(stream: Stream, *, portable: bool = False) -> Iterator[bytes]:
             encoded_length(len(stream.groups)),
         )
     )
-    for name, group in sorted(stream.groups.items()):
+    for name, group in sorted(stream.groups.shared.items()):
         yield from _group_pieces(name, group, rdb_type)
     if rdb_type == STREAM_8_8:
         idempotence = stream.idempotence
@@ -128,7 +128,7 @@ def _group_pieces(name: bytes, group: Group, rdb_type: int) -> Iterator[bytes]:
                 for entry_id, delivery in group.pending.items(first, PIECE)
             ]
         )
-    consumers = group.consumers
+    consumers = dict(group.consumers.shared)
     if group.released and rdb_type != STREAM_8_8:
         nobody = consumers[b""].copy() if b"" in consumers else Consumer(0)
         consumers = consumers | {b"": nobody}

@@ -190,26 +190,40 @@ static const char *read_json_number(lua_State *L, const char *start) {
     return at;
 }
 
-/* Write the four hexadecimal digits of an escape as UTF-8. Surrogates are left to Lua. */
-static int put_code_point(Output *output, const char *digits) {
+/* Return the value of the escape at `escape`, a backslash, `u` and four hexadecimal digits; -1 if there is none. */
+static int code_unit_at(const char *escape) {
+    const char *digits = escape + 2;
     int code = 0;
+    if (escape[0] != '\\' || escape[1] != 'u') return -1;
     for (int at = 0; at < 4; at++) {
         int digit = digits[at], letter = digit | 32;
         if (digit >= '0' && digit <= '9') code = code * 16 + digit - '0';
         else if (letter >= 'a' && letter <= 'f') code = code * 16 + letter - 'a' + 10;
-        else return 0;
+        else return -1;
     }
-    if (code >= 0xD800 && code < 0xE000) return 0;
-    if (code >= 0x800) put_byte(output, 0xE0 | code >> 12);
-    if (code >= 0x80) put_byte(output, code >= 0x800 ? 0x80 | (code >> 6 & 63) : 0xC0 | code >> 6);
-    put_byte(output, code >= 0x80 ? 0x80 | (code & 63) : code);
-    return 1;
+    return code;
+}
+
+/* Write an escape, or the two of a surrogate pair, as UTF-8. Return how many bytes were read; 0 if they are invalid. */
+static int put_code_point(Output *output, const char *escape) {
+    int code = code_unit_at(escape), is_pair = code >= 0xD800 && code < 0xE000;
+    if (code < 0) return 0;
+    if (is_pair) {
+        int low = code < 0xDC00 ? code_unit_at(escape + 6) : -1;
+        if (low < 0xDC00 || low >= 0xE000) return 0;
+        code = 0x10000 + ((code - 0xD800) << 10) + (low - 0xDC00);
+    }
+    static const int lead_bits[] = {0, 0xC0, 0xE0, 0xF0};
+    int following = (code >= 0x80) + (code >= 0x800) + is_pair;
+    put_byte(output, lead_bits[following] | code >> 6 * following);
+    while (following--) put_byte(output, 0x80 | (code >> 6 * following & 63));
+    return is_pair ? 12 : 6;
 }
 
 static const char *read_json_string(Output *output, const char *at) {
     static const char letters[] = "\"\\/btnfr", meanings[] = "\"\\/\b\t\n\f\r";
     output->size = 0;
-    for (at++;; at += 2) {
+    for (at++;;) {
         size_t size = strcspn(at, "\"\\");
         spend(output->L, output->limits, 16 + size / 8);
         if (at[size] == '"' && !output->size) {
@@ -221,9 +235,10 @@ static const char *read_json_string(Output *output, const char *at) {
         if (*at == '"') return at + push_output(output);
         if (!*at) return NULL;
         const char *found = memchr(letters, at[1], sizeof letters - 1);
+        int escape_size = found ? 2 : put_code_point(output, at);
         if (found) put_byte(output, meanings[found - letters]);
-        else if (at[1] == 'u' && put_code_point(output, at + 2)) at += 4;
-        else return NULL;
+        if (!escape_size) return NULL;
+        at += escape_size;
     }
 }
 

@@ -51,11 +51,11 @@ class Shared:
     def check(self, machine: Machine, db: int) -> str:
         """Check the stream in the converged state; return the problem, or ""."""
         stream = machine.databases[db].get(KEY)
-        group = stream.groups.get(GROUP) if isinstance(stream, Stream) else None
+        group = stream.groups.shared.get(GROUP) if isinstance(stream, Stream) else None
         if not isinstance(stream, Stream) or group is None:
             return "the stream or its group is lost" if self.added else ""
         pending = {_text_of(entry_id) for entry_id, _ in group.pending}
-        of_consumers = [_text_of(entry_id) for each in group.consumers.values() for entry_id, _ in each.pending]
+        of_consumers = [_text_of(entry_id) for each in group.consumers.shared.values() for entry_id, _ in each.pending]
         if sorted(of_consumers) != sorted(pending):
             return f"pending are {sorted(pending)}, and with consumers {sorted(of_consumers)}"
         new = {_text_of(entry_id) for entry_id, _ in stream.entries.between(group.last_id + 1, stream.last_id)}

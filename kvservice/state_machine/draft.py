@@ -88,6 +88,8 @@ class DraftEntry(NamedTuple):
         journal = self.journal
         # A repair may have replaced the state meanwhile.
         if journal is None or not journal.can_redo or (machine.digests.value, machine.clock.stamp_ms) != self.based_on:
+            if journal is not None:
+                journal.release()
             context = machine.context
             # The lookups were counted when the commands ran in the draft.
             lookups = context.hits, context.misses
@@ -238,6 +240,8 @@ class Draft:
         self._is_exact &= not self.context.expired_fields
         self.context.expired_fields = 0
         journal = self.journal if self._is_exact and not machine.overflow.is_reached else None
+        if journal is None:
+            self.journal.release()
         based_on = self._digest, self._stamp_ms
         entry = DraftEntry(encode_commands(writes), journal, encode_commands(keyless), self._answers, based_on)
         self._watcher = None

@@ -2,7 +2,8 @@
 
 Before a write runs, the journal saves the value and expiry time of each of its keys. ``withdraw`` puts the saved state
 back and keeps the changed one instead. ``enter`` exchanges the two again, so that more commands can run, and so does
-``redo``, for good, when the entry is applied. Changes that are never committed need no further step.
+``redo``, for good, when the entry is applied. Changes that are never committed need no further step, but ``release``
+frees their memory at once.
 
 A value that a write may change in place is first replaced by a copy, which shares its memory (kvservice/structures).
 The committed value is therefore never touched, and whoever holds it, such as a long reply, is unaffected.
@@ -23,6 +24,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.lazy_free import free_newest
 from kvservice.keyspace.listeners import (
     BlockedClientListener,
     Interest,
@@ -175,11 +177,20 @@ class Journal:
     def redo(self) -> None:
         """Make the withdrawn changes for good. Requires ``can_redo``."""
         self._put_in()
-        # Lazy free skips the old values while the journal refers to them.
-        self._steps.clear()
-        self._images.clear()
+        self.release()
         if self._blocked is not None and self._databases[0].blocked_clients is not None:
             self._blocked.report()
+
+    def release(self) -> None:
+        """Free the values that the databases do not hold: the old ones after ``redo``, and otherwise the new ones.
+
+        Each exchange has queued a large collection for lazy free, which skips it while the journal refers to it.
+        """
+        queued = [(db, len(images)) for db, images in self._steps if db.dropped and isinstance(images, dict)]
+        self._steps.clear()
+        self._images.clear()
+        for db, key_count in queued:
+            free_newest(db, 2 * key_count)
 
     # -- standing in for the listeners --------------------------------------------------------------------------------
 

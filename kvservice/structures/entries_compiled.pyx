@@ -220,7 +220,8 @@ def answered(list entries):
 
 cdef list replies_after(object entries, object known, Py_ssize_t count, list ids):
     """Return up to ``count`` entries after an id as replies, and append their ids to ``ids`` unless it is None."""
-    cdef list blocks = entries._blocks, answer = [], numbers, bodies
+    cdef object blocks = entries._blocks
+    cdef list answer = [], numbers, bodies
     cdef Py_ssize_t at = max(0, <Py_ssize_t>bisect_right(entries._firsts, known) - 1), start, place
     while at < len(blocks) and len(answer) < count:
         numbers, bodies = blocks[at].ids, blocks[at].values

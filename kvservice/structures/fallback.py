@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Any, Final, Self
 
-from kvservice.structures.fallback_lists import List
+from kvservice.structures.fallback_lists import List, SharedList
 from kvservice.structures.runs import ALL, FULL, ROWS, Packed, Runs, crc
 
-__all__ = ["Hash", "List", "Set", "SortedSet"]
+__all__ = ["Hash", "List", "Set", "SharedList", "SortedSet"]
 
 SPLIT: Final = 4096
 PARTS: Final = 256

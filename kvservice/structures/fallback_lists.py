@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from kvservice.structures.runs import ALL, BASE, Packed, Runs, crc
 
@@ -26,6 +26,24 @@ def listpack_width(text: bytes) -> int:
                 return size
     size = len(text) + (1 if len(text) < 1 << 6 else 2 if len(text) < 1 << 12 else 5)
     return size + 1 + sum(size >= end for end in (1 << 7, (1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1))
+
+
+Item = TypeVar("Item")
+
+
+class SharedList(list[Item]):
+    """The fallback of the list whose copies share their pages. Its copies share nothing but the items."""
+
+    __slots__ = ()
+
+    def copy(self) -> SharedList[Item]:
+        """Return an independent list of the same items."""
+        return SharedList(self)
+
+    def free(self, items: int) -> bool:
+        """Remove some items from the end; return whether more are left."""
+        del self[max(0, len(self) - items) :]
+        return bool(self)
 
 
 class List(Packed):

@@ -1,23 +1,30 @@
 """A sorted map from integer ids to values, for a stream's entries and for pending entries lists.
 
 Ids mostly arrive in ascending order and leave from the front. They are stored in copy-on-write blocks of at most
-``FULL`` ids, so copying a million of them copies ten thousand references.
+``FULL`` ids. Copies share the blocks, and the pages that list them.
 
-Guarantees: lookup, insert and removal take O(log n), and O(1) at either end.
+Guarantees: lookup, insert and removal take O(log n), and O(1) at either end. ``digest`` reads the content of at most
+``UNSUMMED_MAX`` blocks and a 64th of the others, because the writes compute the rest.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
-from itertools import compress
+from itertools import compress, islice
 from typing import Final, Generic, Self, TypeVar
 
 import google_crc32c
 
+from kvservice.structures.selected import SharedList
+
 FULL: Final = 100
 ALL: Final = 0xFFFFFFFF
 FACTOR: Final = 0x9E3779B1
+UNSUMMED_MAX: Final = 32
+"""How many blocks of a large map may lack their digest. Computing one takes up to 0.1 ms."""
+FREED_COST: Final = 10
+"""Freeing a block takes as long as freeing this many blocks of another collection, in which ``free`` counts."""
 
 Held = TypeVar("Held")
 
@@ -35,11 +42,17 @@ class Block(Generic[Held]):
 
     def owned_by(self, owner: object) -> Block[Held]:
         """Return a copy of the block that belongs to ``owner``."""
-        return Block(self.ids.copy(), self.values.copy(), owner)
+        block = Block(self.ids.copy(), self.values.copy(), owner)
+        block.digest = self.digest
+        return block
 
     def content_digest(self) -> int:
         """Return a checksum of the content."""
-        return sum([google_crc32c.value(repr(pair).encode()) for pair in zip(self.ids, self.values, strict=True)])
+        return sum(map(_pair_digest, self.ids, self.values))
+
+
+def _pair_digest(number: int, value: object) -> int:
+    return int(google_crc32c.value(f"({number}, {value!r})".encode()))
 
 
 class IdMap(Generic[Held]):
@@ -48,8 +61,8 @@ class IdMap(Generic[Held]):
     __slots__ = ("_blocks", "_firsts", "_hint", "_owner", "n")
 
     def __init__(self) -> None:
-        self._blocks: list[Block[Held]] = []
-        self._firsts: list[int] = []
+        self._blocks: SharedList[Block[Held]] = SharedList()
+        self._firsts: SharedList[int] = SharedList()
         """The first id of each block."""
         self._owner = object()
         self._hint = (0, 0)
@@ -75,11 +88,27 @@ class IdMap(Generic[Held]):
         return new
 
     def _own(self, at: int) -> Block[Held]:
+        """Return a block for changing it, without its digest."""
+        if self._blocks[at].digest is not None:
+            self._count_unsummed()
+        block = self._own_with_digest(at)
+        block.digest = None
+        return block
+
+    def _own_with_digest(self, at: int) -> Block[Held]:
+        """Return a block for changing one id. The caller updates its digest, if it has one."""
         block = self._blocks[at]
         if block.owner is not self._owner:
             block = self._blocks[at] = block.owned_by(self._owner)
-        block.digest = None
         return block
+
+    def _count_unsummed(self) -> None:
+        """Note that a block is about to be added or to lose its digest. No block may be half changed."""
+
+    def _insert(self, at: int, block: Block[Held], first: int) -> None:
+        self._count_unsummed()
+        self._blocks.insert(at, block)
+        self._firsts.insert(at, first)
 
     # -- one id -------------------------------------------------------------------------------------------------------
 
@@ -100,10 +129,12 @@ class IdMap(Generic[Held]):
                 self._begin(0, number, value)
                 return True
             at = 0
-        block = self._own(at)
+        block = self._own_with_digest(at)
         ids = block.ids
         place = len(ids) if number > ids[-1] else bisect_left(ids, number)
         if place < len(ids) and ids[place] == number:
+            if block.digest is not None:
+                block.digest += _pair_digest(number, value) - _pair_digest(number, block.values[place])
             block.values[place] = value
             return False
         if len(ids) >= FULL:
@@ -112,22 +143,24 @@ class IdMap(Generic[Held]):
                 self._begin(at + 1, number, value)
                 return True
             half = FULL // 2
-            self._blocks.insert(at + 1, Block(ids[half:], block.values[half:], self._owner))
-            self._firsts.insert(at + 1, ids[half])
+            self._insert(at + 1, Block(ids[half:], block.values[half:], self._owner), ids[half])
+            self._own(at)
             del ids[half:], block.values[half:]
             if place > half:
                 at, place = at + 1, place - half
                 block = self._blocks[at]
         block.ids.insert(place, number)
         block.values.insert(place, value)
-        self._firsts[at] = block.ids[0]
+        if block.digest is not None:
+            block.digest += _pair_digest(number, value)
+        if place == 0:
+            self._firsts[at] = number
         self.n += 1
         self._hint = (0, 0)
         return True
 
     def _begin(self, at: int, number: int, value: Held) -> None:
-        self._blocks.insert(at, Block([number], [value], self._owner))
-        self._firsts.insert(at, number)
+        self._insert(at, Block([number], [value], self._owner), number)
         self.n += 1
         self._hint = (0, 0)
 
@@ -136,10 +169,12 @@ class IdMap(Generic[Held]):
         if number not in self:
             return None
         at = bisect_right(self._firsts, number) - 1
-        block = self._own(at)
+        block = self._own_with_digest(at)
         place = bisect_left(block.ids, number)
         del block.ids[place]
         value = block.values.pop(place)
+        if block.digest is not None:
+            block.digest -= _pair_digest(number, value)
         if block.ids:
             self._firsts[at] = block.ids[0]
         else:
@@ -193,8 +228,7 @@ class IdMap(Generic[Held]):
             block.values += [value] * len(numbers[:room])
         for start in range(max(0, room), len(numbers), FULL):
             some = numbers[start : start + FULL]
-            self._blocks.append(Block(some, [value] * len(some), self._owner))
-            self._firsts.append(some[0])
+            self._insert(len(self._blocks), Block(some, [value] * len(some), self._owner), some[0])
         self.n += len(numbers)
         self._hint = (0, 0)
 
@@ -231,34 +265,25 @@ class IdMap(Generic[Held]):
                     old, new = values[place], change(values[place])
                 values[place] = new
 
-    def pop_all(self, other: IdMap[None]) -> None:
-        """Remove the ids of another map, which must all exist here."""
-        emptied = False
-        for at, run in [*self._runs([number for block in other._blocks for number in block.ids])]:
+    def pop_all(self, numbers: list[int]) -> None:
+        """Remove ascending ids, which must all exist."""
+        for at, run in reversed([*self._runs(numbers)]):
             if len(run) == len(self._blocks[at].ids):
-                self._blocks[at] = Block([], [], self._owner)
-                emptied = True
+                del self._blocks[at], self._firsts[at]
                 continue
             block, gone = self._own(at), set(run)
             stays = [number not in gone for number in block.ids]
             block.ids, block.values = [*compress(block.ids, stays)], [*compress(block.values, stays)]
             self._firsts[at] = block.ids[0]
-        if emptied:
-            self._blocks = [block for block in self._blocks if block.ids]
-            self._firsts = [block.ids[0] for block in self._blocks]
-        self.n -= other.n
+        self.n -= len(numbers)
         self._hint = (0, 0)
 
     def drop_first(self, count: int) -> list[Held]:
         """Remove the lowest ids; return their values."""
         values: list[Held] = []
-        whole = 0
-        for block in self._blocks:
-            if len(values) + len(block.ids) > count:
-                break
-            values += block.values
-            whole += 1
-        del self._blocks[:whole], self._firsts[:whole]
+        while self._blocks and len(values) + len(self._blocks[0].ids) <= count:
+            values += self._blocks[0].values
+            del self._blocks[0], self._firsts[0]
         rest = count - len(values)
         if rest > 0 and self._blocks:
             block = self._own(0)
@@ -274,7 +299,7 @@ class IdMap(Generic[Held]):
         at = bisect_left(self._firsts, number) - 1
         if at < 0:
             return 0
-        return sum([len(block.ids) for block in self._blocks[:at]]) + bisect_left(self._blocks[at].ids, number)
+        return sum([len(block.ids) for block in islice(self._blocks, at)]) + bisect_left(self._blocks[at].ids, number)
 
     def items(self, position: int, count: int) -> list[tuple[int, Held]]:
         """Return up to ``count`` ids with their values, starting at a position."""
@@ -301,16 +326,40 @@ class IdMap(Generic[Held]):
         for block in self._blocks:
             yield from zip(block.ids, block.values, strict=True)
 
+    def free(self, blocks: int) -> bool:
+        """Free a part of a dropped map; return whether more is left. What a copy shares does not count."""
+        return self._blocks.free(blocks // FREED_COST + 1) or self._firsts.free(blocks)
+
+
+class DigestedIdMap(IdMap[Held]):
+    """A map that enters the digest of the state."""
+
+    __slots__ = ("_unsummed",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._unsummed = 0
+        """At least the number of blocks without a digest."""
+
+    def copy(self) -> Self:
+        """Return a copy."""
+        new = super().copy()
+        new._unsummed = self._unsummed
+        return new
+
+    def _count_unsummed(self) -> None:
+        # ``digest`` visits every block, so a longer map waits for more of them.
+        count = len(self._blocks)
+        if count > UNSUMMED_MAX and self._unsummed >= UNSUMMED_MAX + count // 64:
+            self.digest()
+        self._unsummed += 1
+
     def digest(self) -> int:
-        """Return a checksum of all blocks. Each block caches its own until it changes."""
+        """Return a checksum of all blocks. Each block caches its own."""
         total = 0
         for block in self._blocks:
             if block.digest is None:
                 block.digest = block.content_digest()
             total += block.digest
+        self._unsummed = 0
         return total * FACTOR & ALL
-
-    def free(self, blocks: int) -> bool:
-        """Free about ``blocks`` blocks; return whether more are left."""
-        del self._blocks[-max(1, blocks) :], self._firsts[-max(1, blocks) :]
-        return bool(self._blocks)

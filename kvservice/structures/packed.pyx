@@ -2,15 +2,16 @@
 """Hashes, lists, sets and sorted sets in packed copy-on-write blocks.
 
 A block is one allocation with a few dozen strings, each prefixed by a length byte. A small collection is one block. A
-large one is an array of blocks, plus an index from a member's hash to its position. Copying a collection only
-increments the reference counts of its blocks, and a write to a shared block first copies that one block.
+large one is a sequence of blocks, plus an index from a member's hash to its position. A copy shares all of them, and a
+write to a shared block first copies that one block and the page that lists it.
 
-This file has the blocks. Tables (hashes and sets), sorted sets and lists are in the included .pxi files.
+This file has the blocks. Their sequence, tables (hashes and sets), sorted sets and lists are in the included .pxi files.
 
 Guarantees: the same results, order and digests as fallback.py. Python's garbage collector does not track any of it.
 """
 import os
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
@@ -51,6 +52,7 @@ cdef extern from *:
     void crc_init()
     uint32_t crc_of(const char *s, size_t n)
     uint32_t hash_of(const char *s, size_t n, uint64_t seed)
+    Py_ssize_t references_to "Py_REFCNT"(PyObject *item)
     void Py_FatalError(const char *message)
 
 cdef enum:
@@ -58,6 +60,9 @@ cdef enum:
     BARE = 128  # up to this many members are searched linearly, without an index
     SPLIT = 4096  # a larger index is split into PARTS that grow separately, so that no resize takes long
     PARTS = 256
+    PAGE = 128  # blocks in a page
+    FLAT_MAX = 256  # a sequence with room for more blocks is split into pages
+    SHARED_PER_FREED = 8  # releasing this many shared blocks takes as long as freeing one
     RUN_TEXTS = 64  # in a block of a list
     RUN_BYTES = 2048
     POOLED_BYTES = 480  # Python's allocator pools up to 512 bytes; blocks of this size leave the least of a pool unused
@@ -77,9 +82,14 @@ cdef struct Block:
     uint32_t digest  # 0: not known
     uint16_t count, longs  # rows; texts that are Python objects
 
+cdef struct Page:
+    uint64_t refs
+    Block *cells[PAGE]  # the page holds a reference to each block; unused cells are NULL
+
 cdef union Blocks:  # a union, since gcc may reorder accesses to one field under two types
     Block *one
     Block **many
+    Page **pages
 
 cdef struct Index:  # open addressing; a cell is hash << 32 | position + 1, and 0 is free
     uint32_t refs, mask
@@ -156,7 +166,7 @@ cdef uint64_t held(const uint8_t *p, uint32_t size) noexcept:
 
 cdef class Packed:
     """The base of tables and lists: a sequence of blocks."""
-    cdef Blocks blocks  # an array with room at both ends; while ``room`` is 0, the only block itself
+    cdef Blocks blocks  # see packed_sequences.pxi
     cdef uint64_t heap
     cdef uint32_t n, first, count, room
     cdef uint16_t parts  # of a table's index
@@ -180,84 +190,41 @@ cdef class Packed:
         return 64 + self.heap
 
     def free(self, uint32_t blocks):
-        """Free some blocks of a dropped collection; return whether more is left."""
+        """Free some blocks of a dropped collection; return whether more is left. Shared pages do not count."""
         return free_blocks(self, blocks)
-
-cdef bint free_blocks(Packed t, uint32_t blocks) noexcept:
-    """Do what ``Packed.free`` says."""
-    while t.count and blocks:
-        drop_block(t, t.count - 1)
-        blocks -= 1
-    if t.count == 0 and t.room:
-        PyMem_Free(t.blocks.many)
-        t.heap -= t.room * 8
-        t.room = 0
-    return t.count > 0
-
-cdef inline Block **cell(Packed t, uint32_t i) noexcept:
-    return t.blocks.many + t.first + i if t.room else &t.blocks.one
 
 cdef inline uint32_t size_for(uint32_t used) noexcept:
     used += sizeof(Block)
     return (used + 15) & ~15u if used <= 512 else (used + 127) & ~127u
 
-cdef void share(Packed t, Packed new) noexcept:
-    """Give a new collection the blocks of this one."""
-    new.blocks, new.heap, new.pairs, new.total, new.encoding = t.blocks, t.heap, t.pairs, t.total, t.encoding
-    new.n, new.first, new.count, new.room = t.n, t.first, t.count, t.room
-    if t.room:
-        new.blocks.many = <Block **>checked(PyMem_Malloc(t.room * 8))
-        memcpy(new.blocks.many + t.first, t.blocks.many + t.first, t.count * 8)
-    for i in range(t.count):
-        cell(t, i)[0].refs += 1
+cdef inline uint64_t block_bytes(Block *b) noexcept:
+    return size_for(b.used) + (held(<uint8_t *>(b + 1), b.used) if b.longs else 0)
 
-cdef void add_block(Packed t, uint32_t i) noexcept:
-    """Insert an empty block before block ``i``."""
-    cdef uint32_t size = t.room, first
-    cdef Block **blocks
-    cdef Block *b = <Block *>checked(PyMem_Calloc(1, size_for(0)))
-    b.refs = 1
-    t.heap += size_for(0)
-    if t.count and (t.room == 0 or (t.first == 0 if i == 0 else t.first + t.count == t.room)):
-        # No room at the needed end: centre the blocks in a new array, a larger one unless the old is mostly empty.
-        if t.count * 3 >= size:
-            size = size * 2 + 4
-        first = (size - t.count) / 2
-        blocks = <Block **>checked(PyMem_Malloc(size * 8))
-        memcpy(blocks + first, cell(t, 0), t.count * 8)
-        if t.room:
-            PyMem_Free(t.blocks.many)
-        t.heap += (size - t.room) * 8
-        t.blocks.many, t.first, t.room = blocks, first, size
-    if i == 0 and t.count:
-        t.first -= 1
-    else:
-        memmove(cell(t, i + 1), cell(t, i), (t.count - i) * 8)
-    t.count += 1
-    cell(t, i)[0] = b
-
-cdef void drop_block(Packed t, uint32_t i) noexcept:
-    cdef Block *b = cell(t, i)[0]
-    t.heap -= size_for(b.used)
-    if b.longs:
-        t.heap -= held(<uint8_t *>(b + 1), b.used)
+cdef inline void release_block(Block *b) noexcept:
     b.refs -= 1
     if b.refs == 0:
         if b.longs:
             refer(<uint8_t *>(b + 1), b.used, -1)
         PyMem_Free(b)
-    t.count -= 1
-    if i == 0 and t.count:
-        t.first += 1
-    elif i < t.count:
-        memmove(cell(t, i), cell(t, i + 1), (t.count - i) * 8)
+
+cdef void add_block(Packed t, uint32_t i) noexcept:
+    """Insert an empty block before block ``i``."""
+    cdef Block *b = <Block *>checked(PyMem_Calloc(1, size_for(0)))
+    b.refs = 1
+    t.heap += size_for(0)
+    insert_cell(t, i, b)
+
+cdef void drop_block(Packed t, uint32_t i) noexcept:
+    cdef Block *b = remove_cell(t, i)
+    t.heap -= block_bytes(b)
+    release_block(b)
 
 cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t was, uint8_t *new, uint32_t size) noexcept:
     """Replace the row at byte ``at`` of block ``i``; either row may be empty. Return ``was``, the old row's size.
 
     The old row is copied to ``old``. The caller takes over its references to long strings and gives up the new row's.
     """
-    cdef Block **place = cell(t, i)
+    cdef Block **place = own_cell(t, i)
     cdef Block *b = place[0]
     cdef uint8_t *p
     cdef uint32_t used = b.used + size - was, room = size_for(b.used), need = size_for(used), gained, lost
@@ -287,6 +254,7 @@ cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t w
     t.heap += <uint64_t>need - room
     return was
 
+include "packed_sequences.pxi"
 include "packed_tables.pxi"
 include "packed_sorted_sets.pxi"
 include "packed_lists.pxi"

@@ -15,7 +15,7 @@ cdef class List(Packed):
         if not 0 <= position < self.n:
             raise IndexError(position)
         i = locate(self, position, &p)
-        return taken(<uint8_t *>(cell(self, i)[0] + 1) + p)
+        return taken(<uint8_t *>(block_at(self, i) + 1) + p)
 
     def insert(self, uint32_t position, bytes text):
         """Insert an element before a position; the position ``len`` appends."""
@@ -40,7 +40,7 @@ cdef class List(Packed):
         """Discard up to ``count`` elements from the head or the tail, in whole blocks where possible."""
         cdef uint32_t left_over = min(count, self.n), size
         while left_over:
-            size = cell(self, 0 if left else self.count - 1)[0].count
+            size = block_at(self, 0 if left else self.count - 1).count
             if size > left_over:
                 self.pop(left_over, left)
                 return
@@ -60,8 +60,8 @@ cdef class List(Packed):
         while <uint32_t>len(found) < count and (first < end if left else first > begin):
             if not left:
                 i -= 1
-                first -= cell(self, i)[0].count
-            b = cell(self, i)[0]
+                first -= block_at(self, i).count
+            b = block_at(self, i)
             p = <uint8_t *>(b + 1)
             here = []
             for row in range(first, first + b.count):
@@ -81,7 +81,7 @@ cdef class List(Packed):
         cdef uint32_t i = self.count, first = self.n, at = len(positions), begin
         while at:
             i -= 1
-            first -= cell(self, i)[0].count
+            first -= block_at(self, i).count
             begin = at
             while begin and <uint32_t>positions[begin - 1] >= first:
                 begin -= 1
@@ -99,7 +99,7 @@ cdef class List(Packed):
         if self.listpack == 0:
             self.listpack = LISTPACK_EMPTY
             for i in range(self.count):
-                b = cell(self, i)[0]
+                b = block_at(self, i)
                 p = <uint8_t *>(b + 1)
                 while p < <uint8_t *>(b + 1) + b.used:
                     self.listpack += listpack_width(p)
@@ -114,7 +114,7 @@ cdef class List(Packed):
         if left:
             i = locate(self, first, &p)
             while left:
-                b = cell(self, i)[0]
+                b = block_at(self, i)
                 while left and p < b.used:
                     found.append(taken(<uint8_t *>(b + 1) + p))
                     p += width(<uint8_t *>(b + 1) + p)
@@ -140,7 +140,7 @@ cdef class List(Packed):
         if self.is_summed:
             return self.total
         for i in range(self.count):
-            b = cell(self, i)[0]
+            b = block_at(self, i)
             total += block_digest(b) * x
             x *= base_to(b.count)
         self.total, self.is_summed = total, True
@@ -183,7 +183,7 @@ cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
     cdef Block *b
     if t.count:
         i = locate(t, position, &p)
-        b = cell(t, i)[0]
+        b = block_at(t, i)
         if is_full(b, size):
             # Compute a full block's digest now, or the first digest after a change in the middle would read all
             # elements.
@@ -195,8 +195,8 @@ cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
                 while p < b.used:
                     moved = width(<uint8_t *>(b + 1) + p)
                     moved = change(t, i - 1, p, none, moved, none, 0)
-                    b = cell(t, i - 1)[0]
-                    change(t, i, cell(t, i)[0].used, none, 0, none, moved)
+                    b = block_at(t, i - 1)
+                    change(t, i, block_at(t, i).used, none, 0, none, moved)
             p = 0
     else:
         add_block(t, 0)
@@ -214,7 +214,7 @@ cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
 cdef object remove_text(List t, uint32_t position):
     cdef uint8_t old[ROW]
     cdef uint32_t p, i = locate(t, position, &p)
-    cdef uint8_t *at = <uint8_t *>(cell(t, i)[0] + 1) + p
+    cdef uint8_t *at = <uint8_t *>(block_at(t, i) + 1) + p
     cdef object text = taken(at)
     if t.listpack:
         t.listpack -= listpack_width(at)
@@ -226,7 +226,7 @@ cdef object remove_text(List t, uint32_t position):
         t.total = (t.total - crc_of(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))) * BASE_INVERSE
     else:
         t.is_summed = False
-    if cell(t, i)[0].count == 0:
+    if block_at(t, i).count == 0:
         drop_block(t, i)
     return text
 
@@ -235,11 +235,11 @@ cdef void sift(List t, uint32_t i, uint32_t first, list positions):
     cdef uint32_t row, next = 0, gone = len(positions), size
     cdef uint8_t none[ROW]
     cdef uint32_t p = 0
-    if gone == cell(t, i)[0].count:
+    if gone == block_at(t, i).count:
         drop_block(t, i)
     else:
-        for row in range(first, first + cell(t, i)[0].count):
-            size = width(<uint8_t *>(cell(t, i)[0] + 1) + p)
+        for row in range(first, first + block_at(t, i).count):
+            size = width(<uint8_t *>(block_at(t, i) + 1) + p)
             if next < gone and row == <uint32_t>positions[next]:
                 refer(none, change(t, i, p, none, size, none, 0), -1)
                 next += 1
@@ -278,21 +278,21 @@ cdef uint32_t locate(List t, uint32_t position, uint32_t *offset) noexcept:
     cdef uint32_t i = 0, end = t.n
     cdef uint8_t *p
     if position >= t.n:
-        offset[0] = cell(t, t.count - 1)[0].used
+        offset[0] = block_at(t, t.count - 1).used
         return t.count - 1
     if position < t.n / 2:
-        while position >= cell(t, i)[0].count:
-            position -= cell(t, i)[0].count
+        while position >= block_at(t, i).count:
+            position -= block_at(t, i).count
             i += 1
     else:
         i = t.count - 1
-        end -= cell(t, i)[0].count
+        end -= block_at(t, i).count
         while position < end:
             i -= 1
-            end -= cell(t, i)[0].count
+            end -= block_at(t, i).count
         position -= end
-    p = <uint8_t *>(cell(t, i)[0] + 1)
+    p = <uint8_t *>(block_at(t, i) + 1)
     for _ in range(position):
         p += width(p)
-    offset[0] = p - <uint8_t *>(cell(t, i)[0] + 1)
+    offset[0] = p - <uint8_t *>(block_at(t, i) + 1)
     return i

@@ -47,8 +47,7 @@ cdef class SortedSet(Table):
         cdef uint32_t nodes = 0
         while self.root != NULL and self.root.level and self.root.refs == 1 and self.root.n and nodes < blocks:
             self.root.n -= 1
-            nodes += item(self.root, self.root.n).child.n
-            drop_node(self, item(self.root, self.root.n).child)
+            nodes += drop_node(self, item(self.root, self.root.n).child)
         return free_blocks(self, blocks - min(nodes, blocks))
 
     def below(self, double score, bytes key=b"", bint equal=False):
@@ -144,15 +143,19 @@ cdef Node *new_node(SortedSet t, uint16_t level) noexcept:
     t.heap += sizeof(Node)
     return d
 
-cdef void drop_node(SortedSet t, Node *d) noexcept:
+cdef uint32_t drop_node(SortedSet t, Node *d) noexcept:
+    """Release a node; return how many nodes that has freed."""
+    cdef uint32_t freed = 0
     if d != NULL:
         t.heap -= node_size(d, d.n)
         d.refs -= 1
         if d.refs == 0:
             if d.level:
                 for i in range(d.n):
-                    drop_node(t, item(d, i).child)
+                    freed += drop_node(t, item(d, i).child)
             PyMem_Free(d)
+            freed += 1
+    return freed
 
 cdef Node *own_node(Node **place) noexcept:
     cdef Node *d = place[0]

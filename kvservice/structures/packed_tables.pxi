@@ -122,7 +122,7 @@ cdef inline uint32_t row_width(Table t, uint8_t *p) noexcept:
     return n + width(p + n) if t.pairs else n
 
 cdef inline uint8_t *row(Table t, uint32_t at) noexcept:
-    cdef uint8_t *p = <uint8_t *>(cell(t, at / ROWS)[0] + 1)
+    cdef uint8_t *p = <uint8_t *>(block_at(t, at / ROWS) + 1)
     for _ in range((at % ROWS) << t.pairs):
         p += width(p)
     return p
@@ -201,7 +201,7 @@ cdef bint put(Table t, int64_t at, bytes key, bytes value) except -1:
             t.total -= weight(t, at, at + 1) if t.n > ROWS else 0
             p += width(p)
             size = write(new, value)
-            i = p - <uint8_t *>(cell(t, at / ROWS)[0] + 1)
+            i = p - <uint8_t *>(block_at(t, at / ROWS) + 1)
             refer(old, change(t, at / ROWS, i, old, width(p), new, size), -1)
             t.total += weight(t, at, at + 1) if t.n > ROWS else 0
         return False
@@ -211,7 +211,7 @@ cdef bint put(Table t, int64_t at, bytes key, bytes value) except -1:
     i = t.n / ROWS
     if t.n % ROWS == 0:
         add_block(t, i)
-    change(t, i, cell(t, i)[0].used, old, 0, new, size)
+    change(t, i, block_at(t, i).used, old, 0, new, size)
     t.n += 1
     if t.n > ROWS:
         t.total = weight(t, 0, t.n) if t.n == ROWS + 1 else t.total + weight(t, t.n - 1, t.n)
@@ -233,7 +233,7 @@ cdef bint remove_member(Table t, bytes key) except -1:
 cdef uint32_t swap(Table t, uint32_t at, uint8_t *old, uint8_t *new, uint32_t size) noexcept:
     """Replace the row at a position; return the old row's size."""
     cdef uint8_t *p = row(t, at)
-    return change(t, at / ROWS, p - <uint8_t *>(cell(t, at / ROWS)[0] + 1), old, row_width(t, p), new, size)
+    return change(t, at / ROWS, p - <uint8_t *>(block_at(t, at / ROWS) + 1), old, row_width(t, p), new, size)
 
 cdef int remove_at(Table t, uint32_t at) except -1:
     cdef uint8_t old[ROW]

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import google_crc32c
 
-from kvservice.structures.id_map import Block, IdMap
+from kvservice.structures.id_map import Block, DigestedIdMap
 from persistence.compiled import load
 
 SEQUENCE_BITS: Final = 64
@@ -84,10 +84,20 @@ class Node(Block[bytes]):
         return size + texts_bytes < (bytes_max or LISTPACK_BYTES_MAX) and (not entries_max or had < entries_max)
 
 
-class Entries(IdMap[bytes]):
+class Entries(DigestedIdMap[bytes]):
     """The entries of one stream, each with its packed fields and values."""
 
     __slots__ = ()
+
+    def _own_with_digest(self, at: int) -> Block[bytes]:
+        """Return a node without its digest, which is no sum over its entries."""
+        if self._blocks[at].digest is not None:
+            self._count_unsummed()
+        node = super()._own_with_digest(at)
+        node.digest = None
+        return node
+
+    _own = _own_with_digest
 
     def add(self, entry_id: int, texts: Sequence[bytes], body: bytes, entries_max: int, bytes_max: int) -> None:
         """Append an entry. Hot path."""
@@ -109,8 +119,7 @@ class Entries(IdMap[bytes]):
     def begin(self, node: Node, entry_id: int) -> None:
         """Append a node whose first entry has, or will have, the id ``entry_id``."""
         node.owner = self._owner
-        self._blocks.append(node)
-        self._firsts.append(entry_id)
+        self._insert(len(self._blocks), node, entry_id)
         self.n += len(node.ids)
 
     def append(self, entry_id: int, body: bytes) -> None:
@@ -122,9 +131,9 @@ class Entries(IdMap[bytes]):
         node.values.append(body)
         self.n += 1
 
-    def nodes(self) -> list[Node]:
+    def nodes(self) -> Sequence[Node]:
         """Return all nodes. The caller must not change them."""
-        return cast("list[Node]", self._blocks)
+        return cast("Sequence[Node]", self._blocks)
 
     def ids_by_node(self) -> Iterator[list[int]]:
         """Yield the ids of each node, oldest first. The caller may remove those that it has got."""

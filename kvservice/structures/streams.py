@@ -6,7 +6,8 @@ As for every collection, ``items`` serializes the stream into pieces and ``exten
 piece says what it holds. The first piece describes the stream itself, so ``len`` is never 0 and the key of a stream
 without entries is not deleted.
 
-Guarantees: a copy shares its blocks until they change, and is independent of the original.
+Guarantees: a copy shares its blocks, groups and consumers until they change,
+ and is independent of the original.
 Leaves to the caller: passing ascending ids to ``add``, and the semantics of commands.
 """
 
@@ -20,8 +21,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import google_crc32c
 import msgspec
 
-from kvservice.structures.id_map import ALL, IdMap
+from kvservice.structures.id_map import ALL, DigestedIdMap, IdMap
 from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
+from kvservice.structures.name_map import NameMap
 from kvservice.structures.stream_nodes import (
     NODE_BYTES_MAX,
     NODE_ENTRIES_MAX,
@@ -125,21 +127,33 @@ class Group:
         """The id of the last delivered entry."""
         self.read = read
         """How many entries were read, as Redis counts them for the lag; None if that is not known."""
-        self.pending: IdMap[PendingEntry] = IdMap()
+        self.pending: DigestedIdMap[PendingEntry] = DigestedIdMap()
         self.released: IdMap[int] = IdMap()
         """The ids of the released entries, by turn."""
         self.by_time: IdMap[int] | None = None
         """An index of the pending ids in the order in which XREADGROUP CLAIM takes them. It may lack deleted entries.
         Only CLAIM builds it, and no snapshot has it, so one node may have it and another not."""
-        self.consumers: dict[bytes, Consumer] = {}
+        self.consumers: NameMap[Consumer] = NameMap()
 
     def copy(self) -> Group:
         """Return an independent copy."""
         new = Group(self.last_id, self.read)
         new.pending, new.released = self.pending.copy(), self.released.copy()
         new.by_time = None if self.by_time is None else self.by_time.copy()
-        new.consumers = {name: consumer.copy() for name, consumer in self.consumers.items()}
+        new.consumers = self.consumers.copy()
         return new
+
+    @property
+    def cost(self) -> int:
+        """Estimated memory in bytes, without the names."""
+        return GROUP_BYTES + CONSUMER_BYTES * len(self.consumers) + DELIVERY_BYTES * len(self.pending)
+
+    def free(self, blocks: int) -> bool:
+        """Free a part of a dropped group; return whether more is left."""
+        # The lists of the consumers go first and at once. That frees no id, because ``pending`` has them too.
+        self.consumers = NameMap()
+        has_index = self.by_time is not None and self.by_time.free(blocks)
+        return has_index or self.released.free(blocks) or self.pending.free(blocks)
 
     def index(self, entry_id: int, pending: PendingEntry) -> None:
         """Add a pending entry to ``by_time``, if that exists."""
@@ -174,7 +188,7 @@ class Stream:
         """The highest id that was deleted."""
         self.added = 0
         """How many entries were ever added."""
-        self.groups: dict[bytes, Group] = {}
+        self.groups: NameMap[Group] = NameMap()
         self.idempotence: Idempotence | None = None
         """None until the stream is configured for idempotent XADD, or gets one."""
         self.heap = EMPTY_BYTES
@@ -184,7 +198,7 @@ class Stream:
     def __len__(self) -> int:
         """Return how many pieces ``items`` has; ``len(stream.entries)`` is what XLEN answers."""
         length = 1 + self.entries.n
-        for group in self.groups.values():
+        for group in self.groups.shared.values():
             length += 1 + len(group.consumers) + len(group.pending)
         return length if self.idempotence is None else length + 1 + len(self.idempotence)
 
@@ -266,15 +280,11 @@ class Stream:
         self.groups[name] = group
         self.heap += GROUP_BYTES + len(name)
 
-    def remove_group(self, name: bytes) -> bool:
-        """Remove a group with its consumers; return whether it existed."""
-        group = self.groups.get(name)
-        if group is None:
-            return False
-        del self.groups[name]
-        of_consumers = CONSUMER_BYTES * len(group.consumers) + sum(map(len, group.consumers))
-        self.heap -= GROUP_BYTES + len(name) + of_consumers + DELIVERY_BYTES * len(group.pending)
-        return True
+    def remove_group(self, name: bytes) -> Group:
+        """Remove a group with its consumers, and return it."""
+        group = self.groups.pop(name)
+        self.heap -= group.cost + len(name) + sum(map(len, group.consumers.shared))
+        return group
 
     def add_consumer(self, group: Group, name: bytes, seen_ms: int) -> Consumer:
         """Add a consumer to a group."""
@@ -282,14 +292,19 @@ class Stream:
         self.heap += CONSUMER_BYTES + len(name)
         return consumer
 
-    def remove_consumer(self, group: Group, name: bytes) -> int:
-        """Remove a consumer with its pending entries; return how many those were."""
+    def drop_pending(self, group: Group, consumer: Consumer, count: int) -> None:
+        """Remove the first ``count`` of a consumer's pending entries, of which there is at least one."""
+        ids = [entry_id for entry_id, _ in consumer.pending.between(0, ID_MAX, count)]
+        consumer.pending.drop_first(len(ids))
+        group.pending.pop_all(ids)
+        group.by_time = None  # The next CLAIM builds it again, and can pause for that.
+        self.heap -= DELIVERY_BYTES * len(ids)
+
+    def remove_consumer(self, group: Group, name: bytes) -> None:
+        """Remove a consumer that has no pending entries."""
         consumer = group.consumers.pop(name)
-        group.pending.pop_all(consumer.pending)
-        if consumer.pending:
-            group.by_time = None  # The next CLAIM builds it again, and can pause for that.
-        self.heap -= CONSUMER_BYTES + len(name) + DELIVERY_BYTES * len(consumer.pending)
-        return len(consumer.pending)
+        assert not consumer.pending, "its entries would stay pending in the group"
+        self.heap -= CONSUMER_BYTES + len(name)
 
     def deliver(self, group: Group, entry_id: int, delivery: Delivery) -> None:
         """Make an entry pending for a consumer, taking it from any previous owner."""
@@ -349,7 +364,7 @@ class Stream:
     def copy(self) -> Stream:
         """Return an independent copy."""
         new = Stream()
-        new.entries, new.groups = self.entries.copy(), {name: group.copy() for name, group in self.groups.items()}
+        new.entries, new.groups = self.entries.copy(), self.groups.copy()
         new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
         new.heap, new.encoding = self.heap, self.encoding
         new.idempotence = None if self.idempotence is None else self.idempotence.copy()
@@ -369,11 +384,9 @@ class Stream:
         head = _STREAM + _encode([_id_bytes(self.last_id), _id_bytes(self.deleted_id), self.added])
         yield 1, partial(_part_of, [head])
         yield len(self.entries), partial(_entries_of, self.entries)
-        for name, group in sorted(self.groups.items()):
-            pieces = [_GROUP + _encode([name, _id_bytes(group.last_id), group.read])]
-            for consumer, each in sorted(group.consumers.items()):
-                pieces.append(_CONSUMER + _encode([name, consumer, each.seen_ms, each.active_ms]))
-            yield len(pieces), partial(_part_of, pieces)
+        for name, group in sorted(self.groups.shared.items()):
+            yield 1, partial(_group_piece, name, group)
+            yield len(group.consumers), partial(_consumers_of, name, group)
             yield len(group.pending), partial(_deliveries_of, name, group.pending)
         if self.idempotence is not None:
             yield 1, partial(_part_of, [_IDEMPOTENCE + _encode(self.idempotence.head)])
@@ -436,8 +449,8 @@ class Stream:
         """Return a checksum of the content. Each block caches its own until it changes."""
         total = int(google_crc32c.value(repr((self.last_id, self.deleted_id, self.added)).encode()))
         total += self.entries.digest()
-        for name, group in self.groups.items():
-            consumers = [(each, by.seen_ms, by.active_ms) for each, by in sorted(group.consumers.items())]
+        for name, group in self.groups.shared.items():
+            consumers = [(each, by.seen_ms, by.active_ms) for each, by in sorted(group.consumers.shared.items())]
             total += int(google_crc32c.value(repr((name, group.last_id, group.read, consumers)).encode()))
             total += group.pending.digest() * (google_crc32c.value(name) | 1)
         if self.idempotence is not None:
@@ -446,9 +459,11 @@ class Stream:
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped stream; return whether more is left."""
-        if self.groups:
-            del self.groups[next(iter(self.groups))]
-            return True
+        large = [name for name, group in self.groups.shared.items() if group.pending.n > blocks]
+        for name in large:
+            if self.groups[name].free(blocks):
+                return True
+            self.groups.pop(name)
         if self.idempotence is not None and self.idempotence.free(blocks):
             return True
         return self.entries.free(blocks)
@@ -473,6 +488,18 @@ def entries_among(pieces: list[bytes]) -> list[tuple[int, list[bytes]]]:
 
 def _part_of(pieces: list[bytes], first: int, count: int) -> list[bytes]:
     return pieces[first : first + count]
+
+
+def _group_piece(name: bytes, group: Group, _first: int, _count: int) -> list[bytes]:
+    return [_GROUP + _encode([name, _id_bytes(group.last_id), group.read])]
+
+
+def _consumers_of(name: bytes, group: Group, first: int, count: int) -> list[bytes]:
+    consumers = group.consumers.shared
+    return [
+        _CONSUMER + _encode([name, each, consumers[each].seen_ms, consumers[each].active_ms])
+        for each in sorted(consumers)[first : first + count]
+    ]
 
 
 def _entries_of(entries: Entries, first: int, count: int) -> list[bytes]:

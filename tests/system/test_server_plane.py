@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import socket
+import struct
 import subprocess
 import time
 import urllib.request
@@ -271,3 +272,16 @@ def test_redis_cli_understands_the_answers(node: NodeProcess, options: list[str]
     command = ["redis-cli", "-p", str(node.addresses["resp"][1]), *options]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
     assert shown in ran.stdout
+
+
+def test_a_connection_that_is_reset_before_it_is_accepted_is_no_defect(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node:
+        node.pause()
+        try:
+            for _ in range(5):
+                with node.connect() as connection:
+                    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        finally:
+            node.resume()
+        assert node.client().ping()
+    assert [event for event in node.events() if event["level"] == "error"] == []

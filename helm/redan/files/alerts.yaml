@@ -156,6 +156,14 @@ groups:
           summary: A bug has interrupted a write of Redan in {{ $labels.namespace }}
           description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
           runbook: "#a-write-has-hit-a-bug"
+      - alert: RedanProcessMemory
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="process_memory"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node of Redan in {{ $labels.namespace }} uses far more memory than its data needs
+          description: maxmemory does not limit that memory, so a pod of {{ $labels.job }} may be killed for it.
+          runbook: "#a-process-is-far-larger-than-its-data"
       - alert: RedanBackupOld
         expr: max by (namespace, job, shard) (redan_alarms{alarm="backup_old"}) > 0
         for: 10m

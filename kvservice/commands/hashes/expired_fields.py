@@ -21,7 +21,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import WrongType
 from kvservice.keyspace.events import HASH
 from kvservice.keyspace.live_fields import live_fields
-from kvservice.keyspace.pausing import pieces
+from kvservice.keyspace.pausing import PIECE, each, paced, pieces
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, KeySpec
 from kvservice.state_machine.context import Context
@@ -86,7 +86,8 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
     if not ctx.db.has_expired_fields(key):
         return 0
     stamp_ms, cost = ctx.clock.stamp_ms, fields.cost
-    removed = fields.remove_due(stamp_ms, limit)
+    due = min(limit, fields.count_due(stamp_ms))
+    removed = sum([fields.remove_due(stamp_ms, min(PIECE, due - first)) for first in paced(range(0, due, PIECE))])
     removed += sum([fields.remove_all(fields.due_among(some, stamp_ms), 0) for some in pieces(names)])
     # Redis does not count expiry in rdb_changes_since_last_save.
     closed_hash(ctx, key, fields, cost, 0)
@@ -98,7 +99,8 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
 @command.internal(EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots)
 def _expire_fields(ctx: Context, args: Args) -> Reply:
     db, left = ctx.db, int(args[1])
-    for key in args[2:]:
+    ctx.expect(left)
+    for key in each(args[2:]):
         value = db.get(key)
         if value is None:
             # If the key itself has expired, the leader would otherwise name it again and again.

@@ -53,8 +53,8 @@ cdef Py_ssize_t _id_position(object args, long long* length_max, bint* is_approx
 def xadd(ctx, args):
     """Add an entry to a stream, and trim it if that is asked for; answer the entry's id."""
     global _tables, _settings
-    cdef object db = ctx.db, stream, entries, node, entry_id
-    cdef list texts, blocks
+    cdef object db = ctx.db, stream, entries, blocks, node, entry_id
+    cdef list texts
     cdef Py_ssize_t count = len(args), size = 0, had, node_bytes, entries_max, bytes_max
     cdef Id last, entry
     cdef long long length_max, excess
@@ -75,13 +75,15 @@ def xadd(ctx, args):
         _settings = _tables.of(ClusterSettings)
     limits = _settings.thresholds
     last = id_of(stream.last_id)
-    if not blocks or last.sequence == _sequence_max:
+    if not len(blocks) or last.sequence == _sequence_max:
         return _xadd(ctx, args)
     node = blocks[len(blocks) - 1]
     had, node_bytes = node.had, node.size
     entries_max, bytes_max = limits.stream_node_max_entries, limits.stream_node_max_bytes
+    if node.owner is not entries._owner or node.digest is not None:
+        node = entries._own(len(blocks) - 1)
     # If the node has had more entries, its own method computes its length.
-    if node.owner is not entries._owner or had >= min(entries_max, 128) or node_bytes + size >= bytes_max:
+    if had >= min(entries_max, 128) or node_bytes + size >= bytes_max:
         return _xadd(ctx, args)
     excess = <long long>entries.n + 1 - length_max if length_max >= 0 else 0
     # ``~`` removes only whole nodes, which is due once in a node's worth of entries.
@@ -94,7 +96,6 @@ def xadd(ctx, args):
     body = packed(texts)
     (<list>node.ids).append(entry_id)
     (<list>node.values).append(body)
-    node.digest = None
     node.had = had + 1
     node.size = node_bytes + measured(id_of(node.first_id), node.fields, entry, texts)
     node.last_id = stream.last_id = entry_id

@@ -15,10 +15,11 @@ from kvservice.commands.streams.consumers import added, bad_syntax, named_group,
 from kvservice.commands.streams.ids import id_of
 from kvservice.errors import GroupExists, RequestError
 from kvservice.keyspace.events import STREAM
+from kvservice.keyspace.pausing import PIECE, paced
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from kvservice.structures import Stream
+from kvservice.structures import LARGE_BYTES, Stream
 from kvservice.structures.streams import ID_MAX, Group
 
 NO_KEY: Final = (
@@ -133,8 +134,12 @@ def delete_consumer(ctx: Context, args: Args) -> Reply:
     group = named_group(stream, key, args[3])
     if name not in group.consumers:
         return 0
-    cost = stream.cost
-    unconfirmed = stream.remove_consumer(group, name)
+    consumer, cost = group.consumers[name], stream.cost
+    unconfirmed = len(consumer.pending)
+    ctx.expect(unconfirmed)
+    for _ in paced(range(0, unconfirmed, PIECE)):
+        stream.drop_pending(group, consumer, PIECE)
+    stream.remove_consumer(group, name)
     noted(ctx, stream, cost)
     _notify(ctx, b"xgroup-delconsumer", key)
     return unconfirmed
@@ -146,8 +151,11 @@ def destroy(ctx: Context, args: Args) -> Reply:
     key = args[2]
     stream = _stream_at(ctx, key)
     cost = stream.cost
-    if not stream.remove_group(args[3]):
+    if args[3] not in stream.groups:
         return 0
+    group = stream.remove_group(args[3])
+    if group.cost > LARGE_BYTES:
+        ctx.db.free_lazily([group])
     noted(ctx, stream, cost)
     _notify(ctx, b"xgroup-destroy", key)
     if ctx.db.blocked_clients is not None:

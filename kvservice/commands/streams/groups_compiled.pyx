@@ -95,18 +95,22 @@ cdef object _id_in(bytes text):
 # -- what is pending (structures/id_map)
 
 
+cdef inline bint _is_plain(object pending, object block) except -1:
+    """Return whether a block can be changed without copying it, and has no digest to update."""
+    return block.owner is pending._owner and block.digest is None
+
+
 cdef int _put_above(object pending, list ids, object value) except -1:
     """Do what ``IdMap.put_above`` does."""
-    cdef list blocks = pending._blocks, values
-    cdef object block = blocks[len(blocks) - 1] if blocks else None
-    if block is None or block.owner is not pending._owner or len(<list>block.ids) + len(ids) > _full:
+    cdef list values
+    cdef object blocks = pending._blocks, block = blocks[len(blocks) - 1] if len(blocks) else None
+    if block is None or not _is_plain(pending, block) or len(<list>block.ids) + len(ids) > _full:
         pending.put_above(ids, value)
         return 0
     (<list>block.ids).extend(ids)
     values = block.values
     for _ in range(len(ids)):
         values.append(value)
-    block.digest = None
     pending.n += len(ids)
     pending._hint = _NO_HINT
     return 0
@@ -114,12 +118,13 @@ cdef int _put_above(object pending, list ids, object value) except -1:
 
 cdef object _pop(object pending, object number):
     """Do what ``IdMap.pop`` does."""
-    cdef list blocks = pending._blocks, firsts = pending._firsts, ids
+    cdef object blocks = pending._blocks, firsts = pending._firsts
+    cdef list ids
     cdef Py_ssize_t at = bisect_right(firsts, number) - 1, place
     if at < 0:
         return None
     block = blocks[at]
-    if block.owner is not pending._owner:
+    if not _is_plain(pending, block):
         return pending.pop(number)
     ids = block.ids
     place = bisect_left(ids, number)
@@ -127,7 +132,6 @@ cdef object _pop(object pending, object number):
         return None
     del ids[place]
     value = (<list>block.values).pop(place)
-    block.digest = None
     if ids:
         firsts[at] = ids[0]
     else:
@@ -140,13 +144,20 @@ cdef object _pop(object pending, object number):
 # -- the commands
 
 
+cdef inline object _named(object names, object name):
+    """Do what ``NameMap.__getitem__`` does."""
+    own = names._own
+    item = None if own is None else (<dict>own).get(name)
+    return names[name] if item is None else item
+
+
 cdef object _group_at(object ctx, object key, object name):
-    """Return a group of the stream at a key, or None."""
+    """Return a group of the stream at a key for reading, or None."""
     try:
         stream = found(ctx, key, Stream)
     except WrongType:
         return None
-    return None if stream is None else (<dict>stream.groups).get(name)
+    return None if stream is None else stream.groups._items.get(name)
 
 
 def xreadgroup(ctx, args):
@@ -171,12 +182,12 @@ def xreadgroup(ctx, args):
         return _xreadgroup(ctx, args)
     key, name = args[at + 1], args[3]
     group = _group_at(ctx, key, args[2])
-    if group is None or name not in <dict>group.consumers or group.by_time is not None:
+    if group is None or name not in <dict>group.consumers._items or group.by_time is not None:
         return _xreadgroup(ctx, args)
     # Opening lets a running snapshot save the stream first.
     stream = opened(ctx, key, Stream)
-    group = (<dict>stream.groups)[args[2]]
-    consumer = (<dict>group.consumers)[name]
+    group = _named(stream.groups, args[2])
+    consumer = _named(group.consumers, name)
     consumer.seen_ms = now_ms = ctx.clock.now_ms
     answer = replies_after(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
     if len(ids) > _piece:
@@ -202,8 +213,9 @@ def xreadgroup(ctx, args):
 
 cdef int _deliver_all(object stream, object group, object consumer, list ids, object delivery) except -1:
     """Do what ``Stream.deliver_all`` does."""
-    cdef list blocks = group.pending._blocks, last
-    if blocks:
+    cdef object blocks = group.pending._blocks
+    cdef list last
+    if len(blocks):
         last = blocks[len(blocks) - 1].ids
         if last[len(last) - 1] >= ids[0]:
             stream.deliver_all(group, ids, delivery)
@@ -229,12 +241,12 @@ def xack(ctx, args):
     if group is None or group.by_time is not None or group.released.n:
         return _xack(ctx, args)
     stream = opened(ctx, args[1], Stream)
-    group = (<dict>stream.groups)[args[2]]
+    group = _named(stream.groups, args[2])
     ctx.hits += 1
     for entry_id in ids:
         delivery = _pop(group.pending, entry_id)
         if delivery is not None:
-            _pop((<dict>group.consumers)[delivery.consumer].pending, entry_id)
+            _pop(_named(group.consumers, delivery.consumer).pending, entry_id)
             confirmed += 1
     if confirmed:
         cost = stream.heap

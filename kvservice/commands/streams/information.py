@@ -93,7 +93,7 @@ def _whole_group(ctx: Context, stream: Stream, name: bytes, group: Group, count:
         **released,
         b"pending": [[shown(entry_id), each.consumer, each.time_ms, each.times] for entry_id, each in pending],
         b"consumers": [
-            _whole_consumer(group, each, consumer, count) for each, consumer in sorted(group.consumers.items())
+            _whole_consumer(group, each, consumer, count) for each, consumer in sorted(group.consumers.shared.items())
         ],
     }
 
@@ -133,7 +133,7 @@ def about_consumers(ctx: Context, args: Args) -> Reply:
             b"idle": max(0, now_ms - consumer.seen_ms),
             b"inactive": -1 if consumer.active_ms == -1 else now_ms - consumer.active_ms,
         }
-        for name, consumer in sorted(group.consumers.items())
+        for name, consumer in sorted(group.consumers.shared.items())
     ]
 
 
@@ -153,7 +153,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
             b"entries-read": group.read,
             b"lag": lag_of(stream, group, ctx.tables.level),
         }
-        for name, group in sorted(stream.groups.items())
+        for name, group in sorted(stream.groups.shared.items())
     ]
 
 
@@ -186,8 +186,10 @@ def about_stream(ctx: Context, args: Args) -> Reply:
             b"first-entry": first[0] if first else None,
             b"last-entry": last[0] if last else None,
         }
-    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.values()])))
+    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.shared.values()])))
     return figures | {
         b"entries": entries_after(ctx, stream, 0, count),
-        b"groups": [_whole_group(ctx, stream, name, group, count) for name, group in sorted(stream.groups.items())],
+        b"groups": [
+            _whole_group(ctx, stream, name, group, count) for name, group in sorted(stream.groups.shared.items())
+        ],
     }

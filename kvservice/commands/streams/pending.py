@@ -98,7 +98,9 @@ def xpending(ctx: Context, args: Args) -> Reply:
     if first is None or last is None:
         return [0, None, None, NULL_ARRAY]
     shares: list[Reply] = [
-        [name, b"%d" % len(consumer.pending)] for name, consumer in sorted(group.consumers.items()) if consumer.pending
+        [name, b"%d" % len(consumer.pending)]
+        for name, consumer in sorted(group.consumers.shared.items())
+        if consumer.pending
     ]
     return [len(group.pending), shown(first), shown(last), shares]
 

@@ -62,7 +62,7 @@ def _is_due(args: Args) -> Callable[[object, int], bool] | None:
         return None
 
     def is_due(value: object, now_ms: int) -> bool:
-        group = value.groups.get(name) if isinstance(value, Stream) else None
+        group = value.groups.shared.get(name) if isinstance(value, Stream) else None
         return group is not None and may_be_claimed(group, now_ms - idle_ms)
 
     return is_due

@@ -197,7 +197,7 @@ def entries_to_check(stream: Stream, options: Options) -> int:
     excess = entries.below(lowest_id) if lowest_id is not None else len(entries) + 1 - (options.length_max or 0)
     if excess <= 0 or options.policy != ACKED:
         return excess
-    pending = sum([len(group.pending) for group in stream.groups.values()])
+    pending = sum([len(group.pending) for group in stream.groups.shared.values()])
     return min(excess + pending, entries.below(read_by_all(stream) + 1))
 
 

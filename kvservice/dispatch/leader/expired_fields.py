@@ -2,6 +2,7 @@
 
 Guarantees: an expired field is in the log some milliseconds later. A million fields that expire together do not block
 the node: one entry is in flight at a time, and it removes at most FIELDS_MAX fields from at most KEYS_MAX hashes.
+Entries are larger while clients add memory faster than they remove it (keyspace/work_factor).
 Leaves to the caller: calling ``tick`` at least once a second. That covers a new leader, a failed proposal and the end
 of a pause.
 """
@@ -16,6 +17,7 @@ from kvservice.commands.hashes.expired_fields import EXPIRE_FIELDS
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
@@ -28,6 +30,8 @@ HUGE_BYTES: Final = 16 * 1024 * 1024
 HUGE_FIELDS_MAX: Final = 50
 """The limit for a hash that costs more. After a snapshot or a script has copied it, removing a field copies up to four
 parts of its indexes: with a million fields, 250 removals then take 18 ms."""
+FACTOR_MAX: Final = 128
+"""By how much these limits can grow. Such an entry is applied in slices."""
 PAUSE_MS: Final = 10
 """The shortest time between two entries, unless the first left expired fields behind."""
 AHEAD_MS: Final = 2000
@@ -54,6 +58,7 @@ class FieldExpiry:
         self._armed_ms = NEVER_MS
         """When the next timer is due."""
         self._rests_until_ms = 0
+        self._factor = WorkFactor(FACTOR_MAX)
         self._last_db = 0
         """The database of the last entry. Databases take turns."""
         for database in machine.databases:
@@ -76,17 +81,26 @@ class FieldExpiry:
             self._arm(int(earliest_ms))
 
     def _propose(self, database: Database, now_ms: int) -> None:
-        earliest = database.expiring_hashes.range(0, KEYS_MAX)
+        factor = self._factor.for_backlog(sum([db.bytes_used for db in self._databases]))
+        earliest = database.expiring_hashes.range(0, KEYS_MAX * factor)
         keys = [key for key, earliest_ms in earliest if earliest_ms <= now_ms]
         hashes = {key: cast("ExpiringHash", database.peek(key)) for key in keys}
         counts = {key: fields.count_due(now_ms) for key, fields in hashes.items()}
         limit = HUGE_FIELDS_MAX if any(fields.cost > HUGE_BYTES for fields in hashes.values()) else FIELDS_MAX
+        limit *= factor
         # Small hashes come first, so that they need not wait until a large one is done.
         keys.sort(key=counts.__getitem__)
-        is_full = len(keys) == KEYS_MAX or sum(counts.values()) > limit
+        is_full = len(keys) == KEYS_MAX * factor or sum(counts.values()) > limit
         self._rests_until_ms = 0 if is_full else now_ms + PAUSE_MS
+        if not is_full and not any(self._is_behind(db, now_ms) for db in self._databases if db is not database):
+            self._factor.reset()
         self._is_in_flight, self._last_db = True, database.index
         self._internal.ask(database.index, [[EXPIRE_FIELDS, b"%d" % limit, *keys]], self._answered)
+
+    @staticmethod
+    def _is_behind(database: Database, now_ms: int) -> bool:
+        """Return whether a field has expired so long ago that an earlier entry must have left it behind."""
+        return database.expiring_hashes.below(float(now_ms - 2 * PAUSE_MS)) > 0
 
     def _answered(self, replies: list[Reply]) -> None:
         self._is_in_flight = False

@@ -4,6 +4,7 @@ Otherwise each node removes expired keys on its own schedule (process/housekeepi
 event once, promptly, and at the same log position on every node (state_machine/tables/notifications).
 
 Guarantees: a million keys that expire together do not block the node: each entry removes at most KEYS_MAX.
+Entries are larger while clients add expiry times faster than they are removed (keyspace/work_factor).
 Leaves to the caller: calling ``tick`` ten times a second.
 """
 
@@ -14,12 +15,15 @@ from typing import Final
 from kvservice.commands.internal.notifications import EXPIRE, UNWATCH, is_unwatched
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 
 KEYS_MAX: Final = 500
 """Keys per entry. Applying such an entry takes about 2 ms."""
+FACTOR_MAX: Final = 16
+"""By how much that can grow."""
 
 
 class ActiveExpiry:
@@ -31,6 +35,7 @@ class ActiveExpiry:
         self._timers = timers
         self._internal = internal
         self._is_in_flight = False
+        self._factor = WorkFactor(FACTOR_MAX)
         self._missed: list[tuple[int, bytes]] = []
         self._machine.notifications.on_miss = self._note_miss
 
@@ -43,10 +48,13 @@ class ActiveExpiry:
             self._is_in_flight = True
             self._internal.ask(0, [[UNWATCH]], self._answered)
             return
+        limit = KEYS_MAX * self._factor.for_backlog(sum([db.expiry_count for db in self._machine.databases]))
         for database in self._machine.databases:
             if not database.expiry_count:
                 continue
-            if keys := database.expiry.passed(now_ms, KEYS_MAX):
+            if keys := database.expiry.passed(now_ms, limit):
+                if len(keys) < limit // 2:
+                    self._factor.reset()
                 self._is_in_flight = True
                 self._internal.ask(database.index, [[EXPIRE, *keys]], self._answered)
                 return
@@ -54,6 +62,7 @@ class ActiveExpiry:
                 # The search has spent its limit, about 2 ms, on correcting outdated bounds of the expiry index.
                 self._timers.after(0, self.tick)
                 return
+        self._factor.reset()
 
     def _answered(self, replies: list[Reply]) -> None:
         self._is_in_flight = False

@@ -13,6 +13,7 @@ from typing import Final
 from kvservice.commands.internal.leases import PASSED
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
@@ -22,6 +23,8 @@ CHECK_MS: Final = 10
 """The shortest time between two checks. A check may find only that the earliest leases were renewed."""
 RETRY_MS: Final = 100
 """The delay after a proposal has failed."""
+FACTOR_MAX: Final = 16
+"""By how much entries can grow while leases are granted faster than they are removed (keyspace/work_factor)."""
 
 
 class LeaseExpiry:
@@ -36,6 +39,7 @@ class LeaseExpiry:
         self._armed_ms = NEVER_MS
         """When the next check is due."""
         self._is_in_flight = False
+        self._factor = WorkFactor(FACTOR_MAX)
         self._status.on_leader_change.append(self._arm)
 
     def _arm(self, pause_ms: int = CHECK_MS) -> None:
@@ -50,7 +54,11 @@ class LeaseExpiry:
         if due_ms != self._armed_ms:
             return
         self._armed_ms = NEVER_MS
-        numbers = self._table.passed(self._timers.wall_clock_ms()) if self._status.node.is_leader else []
+        now_ms = self._timers.wall_clock_ms()
+        if self._table.due_ms > now_ms - RETRY_MS:
+            self._factor.reset()
+        factor = self._factor.for_backlog(len(self._table))
+        numbers = self._table.passed(now_ms, factor) if self._status.node.is_leader else []
         if numbers:
             self._is_in_flight = True
             self._internal.ask(0, [[PASSED, *(b"%d" % number for number in numbers)]], self._answered)

@@ -558,19 +558,19 @@ end
 
 -- Libraries of functions ---------------------------------------------------------------------------------------------
 
--- What the library that is being loaded has registered: name, callback, description and flags of each. Else nil.
+-- What the library that is being loaded has registered: name, callback, description and flags of each, by
+-- position and by name. Else nil.
 local registered
 
 local function register(name, callback, description, flags)
   if find(name, '^[%w_]+$') == nil then
     raise('Library names can only contain letters, numbers, or underscores(_) and must be at least one character long')
   end
-  for position = 1, #registered do
-    if registered[position].name == name then
-      raise('Function already exists in the library')
-    end
+  if registered[name] then
+    raise('Function already exists in the library')
   end
-  registered[#registered + 1] = {name = name, callback = callback, description = description, flags = flags}
+  local added = {name = name, callback = callback, description = description, flags = flags}
+  registered[#registered + 1], registered[name] = added, added
 end
 
 local FLAGS = {
@@ -686,12 +686,7 @@ local function run_function(number, name, seed, keys, arguments)
   if not ok then
     return finish(ok, functions)
   end
-  local callback
-  for position = 1, #functions do
-    if functions[position].name == name then
-      callback = functions[position].callback
-    end
-  end
+  local callback = functions[name] and functions[name].callback
   if not callback then
     return false, {'ERR Function not found'}
   end

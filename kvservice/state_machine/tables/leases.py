@@ -284,15 +284,15 @@ class LeaseTable:
             return lease
         return None
 
-    def passed(self, now_ms: int) -> list[int]:
-        """Return a bounded batch of the leases that have expired by ``now_ms``.
+    def passed(self, now_ms: int, factor: int = 1) -> list[int]:
+        """Return a batch of the leases that have expired by ``now_ms``, of at most ``factor`` times the usual size.
 
         There may be more as long as ``due_ms`` is at or before ``now_ms``.
         """
         found: list[int] = []
         parts = 0
-        for _ in range(LOOKS_MAX):
-            if not self._deadlines or self._deadlines[0][0] > now_ms or parts > PARTS_MAX:
+        for _ in range(LOOKS_MAX * factor):
+            if not self._deadlines or self._deadlines[0][0] > now_ms or parts > PARTS_MAX * factor:
                 break
             lease = self._first()
             if lease is not None:

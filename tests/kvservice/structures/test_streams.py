@@ -105,7 +105,9 @@ def test_an_entry_is_with_one_consumer_at_a_time() -> None:
     assert (2 << 64) not in group.consumers[b"x"].pending
     assert stream.confirm(group, 2 << 64)
     assert not stream.confirm(group, 2 << 64)
-    assert stream.remove_consumer(group, b"x") == 148
+    assert len(group.consumers[b"x"].pending) == 148
+    stream.drop_pending(group, group.consumers[b"x"], 200)
+    stream.remove_consumer(group, b"x")
     assert len(group.consumers[b"y"].pending) == len(group.pending) == 150
 
 

@@ -242,3 +242,17 @@ def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, 
     assert_a_follower_agrees(bench)
     check_accounting(bench.machine)
     assert not len(bench.machine.databases[0].expiring_hashes)
+
+
+def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than_one_removal_takes(bench):
+    peer, backlogs = bench.peer(), []
+    for number in range(40):
+        bench.send(peer, *[f"HSETEX h{number}:{each} PX 1 FIELDS 1 f v" for each in range(4 * KEYS_MAX)])
+        bench.node.now_ms += PAUSE_MS
+        bench.now_s += PAUSE_MS / 1000
+        bench.fire_timers()
+        bench.turn()
+        bench.commit()
+        backlogs.append(bench.machine.databases[0].key_count)
+    assert len(peer.replies) >= 38 * 4 * KEYS_MAX
+    assert max(backlogs[20:]) <= max(backlogs[:20]) < 40 * KEYS_MAX

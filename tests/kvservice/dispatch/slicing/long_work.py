@@ -83,6 +83,7 @@ IN_THE_ENTRY = [
     f"XCLAIM stream busy bob 0 {IDS} JUSTID",
     f"XACK stream busy {IDS}",
     f"XDEL stream {IDS}",
+    "XGROUP DELCONSUMER stream busy ann",
 ]
 """Commands that pause while their entry is applied, and answer what Redis does."""
 UNLIKE_REDIS = [

@@ -36,7 +36,7 @@ IN_ONE_PIECE = {
     **dict.fromkeys(["getrange", "substr", "setrange", "bitcount", "bitpos", "bitop", "bitfield"], AT_THE_SPEED_OF_C),
     **dict.fromkeys(["bitfield_ro", "pfadd", "pfcount", "pfmerge", "pfdebug", "lcs", "copy"], AT_THE_SPEED_OF_C),
     **dict.fromkeys(["lindex", "lpos", "lset", "linsert", "lrem", "ltrim", "xadd", "xtrim"], AT_THE_SPEED_OF_C),
-    **dict.fromkeys(["digest", "xgroup|delconsumer", "xgroup|destroy"], AT_THE_SPEED_OF_C),
+    **dict.fromkeys(["digest", "xgroup|destroy"], AT_THE_SPEED_OF_C),
     **dict.fromkeys(["script|exists", "script|load", "script|flush", "publish", "spublish"], OF_THE_NODE),
     **dict.fromkeys([f"function|{name}" for name in ("dump", "list", "flush", "restore")], OF_THE_NODE),
     **dict.fromkeys([f"pubsub|{name}" for name in ("channels", "numsub", "shardchannels", "shardnumsub")], OF_THE_NODE),
