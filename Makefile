@@ -45,7 +45,7 @@ FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
 NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations nightly-shard-simulations \
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
-	test-sanitizers fuzz
+	test-sanitizers fuzz soak
 
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
@@ -323,6 +323,10 @@ core-coverage: install ## Do the tests of the consensus core alone take every br
 .PHONY: bench
 bench: debian-bench bench-tools ## Side by side with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
+
+.PHONY: soak
+soak: install bench-tools ## Three nodes with large data under real programs, 40 minutes; SOAK_ARGS="--minutes 10"
+	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
 .PHONY: bench-cluster
 bench-cluster: debian-bench ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"

@@ -2,6 +2,7 @@
 //
 //     node bullmq.mjs PACKAGES CLIENTS PORT...      the queue connects to the first port, the worker to the second
 //
+// RETAINED_JOBS in the environment is how many completed jobs are kept.
 // Each line of standard input is a number of seconds to add jobs for. The answer is a line with the jobs done and the
 // seconds until the last of them was done. An error, a lost job or a job that ran twice ends the program with 1.
 import assert from 'node:assert/strict';
@@ -14,7 +15,7 @@ const { Queue, Worker } = createRequire(`${packages}/`)('bullmq');
 // Adding is faster than working. Without a bound, the queue would grow for as long as the load lasts.
 const BACKLOG_MAX = 4 * clients;
 const DRAIN_MS_MAX = 20_000;
-const JOB_OPTIONS = { removeOnComplete: 100, attempts: 3 };
+const JOB_OPTIONS = { removeOnComplete: Number(process.env.RETAINED_JOBS ?? 100), attempts: 3 };
 
 function fail(error) {
   console.error(error);

@@ -1,0 +1,198 @@
+"""Run every data command at a usual size and at a hundred times that, and report costs that grow faster than in Redis.
+
+Usage: python -m bench.features.size_sweep [--only COMMAND…]. It needs `make bench-tools`.
+
+The commands and their required arguments come from COMMAND DOCS, so a new command is covered. Each runs alone and in a
+script, on fresh copies of a value that is large in one dimension. A line is printed if the processor time of
+Redan grows more than three times as fast as that of Redis 8.8, or if another client's PING waits more than 50 ms.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Iterator
+from statistics import median
+from time import perf_counter, sleep
+from typing import Any, Final, NamedTuple
+
+import hiredis
+
+from bench.lib.report import TOOLS
+from bench.lib.resp_client import RespClient, encode
+from bench.lib.servers import Redan, Redis, Server
+
+FACTOR: Final = 100
+GROWTH_MAX: Final = 3
+WAIT_MS_MAX: Final = 50
+REPEATS: Final = 3
+IN_SCRIPT: Final = (b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0")
+ONE_EXPIRING: Final = (b"EX", b"9999", b"FIELDS", b"1")
+
+Command = tuple[bytes, ...]
+
+
+class Dimension(NamedTuple):
+    """One way in which a value can be large."""
+
+    name: str
+    groups: tuple[bytes, ...]
+    """The groups of the commands that run on it, besides the generic ones."""
+    usual_size: int
+    commands: Callable[[bytes, int], list[Command]]
+    """Returns what stores the value at a key with a size."""
+
+
+def _each(start: bytes, element: Callable[[int], Command]) -> Callable[[bytes, int], list[Command]]:
+    return lambda key, size: [(start, key, *element(number)) for number in range(size)]
+
+
+def _stream(key: bytes, entries: int = 10, pending: int = 10, consumers: int = 0, groups: int = 0) -> list[Command]:
+    return [
+        *[(b"XADD", key, b"%d-1" % number, b"field", b"value") for number in range(1, entries + 1)],
+        *[(b"XGROUP", b"CREATE", key, b"group%d" % number, b"0") for number in range(groups + 1)],
+        *[(b"XGROUP", b"CREATECONSUMER", key, b"group0", b"consumer%d" % number) for number in range(consumers)],
+        (b"XREADGROUP", b"GROUP", b"group0", b"consumer0", b"COUNT", b"%d" % pending, b"STREAMS", key, b">"),
+    ]
+
+
+DIMENSIONS: Final = (
+    Dimension("string bytes", (b"string", b"bitmap"), 40_000, lambda key, n: [(b"SETRANGE", key, b"%d" % n, b"x")]),
+    Dimension("fields", (b"hash",), 1000, _each(b"HSET", lambda n: (b"m%d" % n, b"1"))),
+    Dimension("expiring fields", (b"hash",), 1000, _each(b"HSETEX", lambda n: (*ONE_EXPIRING, b"m%d" % n, b"1"))),
+    Dimension("list elements", (b"list",), 1000, _each(b"RPUSH", lambda n: (b"m%d" % n,))),
+    Dimension("set members", (b"set",), 1000, _each(b"SADD", lambda n: (b"m%d" % n,))),
+    Dimension("scored members", (b"sorted-set",), 1000, _each(b"ZADD", lambda n: (b"%d" % n, b"m%d" % n))),
+    Dimension("stream entries", (b"stream",), 1000, lambda key, n: _stream(key, entries=n)),
+    Dimension("pending entries", (b"stream",), 1000, lambda key, n: _stream(key, entries=n, pending=n)),
+    Dimension("consumers", (b"stream",), 100, lambda key, n: _stream(key, consumers=n)),
+    Dimension("consumer groups", (b"stream",), 10, lambda key, n: _stream(key, groups=n)),
+)  # fmt: skip
+WORDS: Final = {
+    "group": b"group0", "groupname": b"group0", "consumer": b"consumer0", "consumername": b"consumer0", "id": b"5-1",
+    "field": b"m5", "member": b"m5", "element": b"m5", "pivot": b"m5", "start": b"1", "end": b"5", "stop": b"5",
+    "min": b"1", "max": b"5", "seconds": b"9999", "milliseconds": b"9999999",
+}  # fmt: skip
+"""Arguments by their name in COMMAND DOCS. Any other is 1."""
+OWN_WORDS: Final = {
+    (b"xadd", "id"): b"*", (b"xreadgroup", "id"): b">", (b"xread", "id"): b"999999999-1",
+    **{(name, "min"): b"[m1" for name in (b"zlexcount", b"zrangebylex", b"zremrangebylex", b"zrevrangebylex")},
+    **{(name, "max"): b"[m1" for name in (b"zlexcount", b"zrangebylex", b"zremrangebylex", b"zrevrangebylex")},
+}  # fmt: skip
+
+
+def _as_dict(pairs: list[Any]) -> dict[bytes, Any]:
+    return dict(zip(pairs[::2], pairs[1::2], strict=True))
+
+
+def words_of(command: bytes, arguments: list[Any]) -> Iterator[bytes]:
+    """Yield a word for each required argument; the first alternative of a choice."""
+    for argument in map(_as_dict, arguments):
+        name, kind = argument[b"name"].decode().lower(), argument[b"type"]
+        if b"optional" in argument.get(b"flags", ()):
+            continue
+        if b"token" in argument:
+            yield argument[b"token"]
+        if kind in (b"block", b"oneof"):
+            inner = argument[b"arguments"]
+            is_xadd_id = kind == b"oneof" and command == b"xadd"
+            yield from [b"*"] if is_xadd_id else words_of(command, inner if kind == b"block" else inner[:1])
+        elif kind == b"key":
+            yield b"other" if name.startswith(("dest", "dst", "newkey")) else b"key"
+        elif kind != b"pure-token":
+            yield OWN_WORDS.get((command, name)) or WORDS.get(name, b"1")
+
+
+def calls_of(client: RespClient) -> Iterator[tuple[bytes, Command]]:
+    """Yield the group and a call of every command that takes a key."""
+    for name, pairs in sorted(_as_dict(client.call(b"COMMAND", b"DOCS")).items()):
+        docs = _as_dict(pairs)
+        subcommands = {each: _as_dict(about) for each, about in _as_dict(docs.get(b"subcommands", [])).items()}
+        for leaf, about in (subcommands or {name: docs}).items():
+            call = (*leaf.split(b"|"), *words_of(leaf, about.get(b"arguments", [])))
+            if b"key" in call:
+                yield docs[b"group"], call
+
+
+class Side:
+    """A server with two connections."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self.client, self._other = server.client(), server.client()
+
+    def store(self, dimension: Dimension) -> None:
+        """Store the value of a dimension in both sizes."""
+        self.client.call(b"FLUSHALL")
+        for key, size in ((b"usual", dimension.usual_size), (b"large", FACTOR * dimension.usual_size)):
+            commands = [encode(*command) for command in dimension.commands(key, size)]
+            self.client.run_many(len(commands), commands.__getitem__)
+            self.client.call(b"COPY", key, key + b":key")
+
+    def _cpu_seconds(self) -> float:
+        # The kernel updates the clock of a running process only at its ticks.
+        sleep(0.001)
+        return self._server.cpu_seconds()
+
+    def measure(self, call: Command, original: bytes, is_write: bool) -> tuple[float, float] | None:
+        """Return the processor time of a call and the wait of a PING behind it, in ms; None if the call fails."""
+        call = tuple(original + b":key" if word == b"key" else word for word in call)
+        spent, waits = [], []
+        for _ in range(REPEATS):
+            before_s, began_s = self._cpu_seconds(), perf_counter()
+            self.client.socket.sendall(encode(*call))
+            self._other.call(b"PING")
+            waits.append(1000 * (perf_counter() - began_s))
+            reply = self.client.reply()
+            spent.append(max(0.01, 1000 * (self._cpu_seconds() - before_s)))
+            if isinstance(reply, hiredis.ReplyError):
+                return None
+            if is_write:
+                self.client.call(b"DEL", b"other")
+                self.client.call(b"COPY", original, original + b":key", b"REPLACE")
+        return median(spent), median(waits)
+
+
+def line_of(ours: Side, theirs: Side, call: Command, is_write: bool) -> str | None:
+    """Return what is wrong with a call, which may be nothing; None if it fails on either server."""
+    found = [side.measure(call, key, is_write) for side in (ours, theirs) for key in (b"usual", b"large")]
+    if len(measured := [each for each in found if each is not None]) < len(found):
+        return None
+    (usual_ms, _), (large_ms, wait_ms), (their_usual_ms, _), (their_large_ms, _) = measured
+    if large_ms / usual_ms <= GROWTH_MAX * max(1, their_large_ms / their_usual_ms) and wait_ms <= WAIT_MS_MAX:
+        return ""
+    redis = f"Redis {their_usual_ms:.2f} to {their_large_ms:.2f}"
+    return f"{usual_ms:.2f} to {large_ms:.2f} ms ({redis}); a PING waited {wait_ms:.0f} ms"
+
+
+def sweep(ours: Side, theirs: Side, only: list[str]) -> None:
+    """Print the report."""
+    calls = [(group, call) for group, call in calls_of(ours.client) if not only or call[0].decode() in only]
+    measured: set[Command] = set()
+    for dimension in DIMENSIONS:
+        ours.store(dimension)
+        theirs.store(dimension)
+        for call in [call for group, call in calls if group in (*dimension.groups, b"generic")]:
+            name = b"|".join(call[:2]) if call[0] in (b"xgroup", b"xinfo", b"object") else call[0]
+            is_write = b"write" in ours.client.call(b"COMMAND", b"INFO", name)[0][2]
+            for place, start in (("alone", ()), ("in a script", IN_SCRIPT)):
+                if (line := line_of(ours, theirs, (*start, *call), is_write)) is not None:
+                    measured.add(call)
+                if line:
+                    print(f"{dimension.name}: {name.decode().upper()} {place}: {line}", flush=True)
+    left_out = sorted({call[0].decode().upper() for _group, call in calls if call not in measured})
+    print(f"{len(measured)} commands measured; not measured: {' '.join(left_out)}")
+
+
+def main() -> None:
+    """Start both servers and sweep."""
+    parser = argparse.ArgumentParser(prog="python -m bench.features.size_sweep", description=__doc__)
+    parser.add_argument("--only", nargs="+", default=[], type=str.lower, metavar="COMMAND")
+    only = parser.parse_args().only
+    with Redan("os") as redan, Redis("os", program=TOOLS / "redis" / "bin" / "redis-server") as redis:
+        redan.start()
+        redis.start()
+        sweep(Side(redan), Side(redis), only)
+
+
+if __name__ == "__main__":
+    main()
