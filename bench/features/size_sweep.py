@@ -1,6 +1,6 @@
 """Run every data command at a usual size and at a hundred times that, and report costs that grow faster than in Redis.
 
-Usage: python -m bench.features.size_sweep [--only COMMAND…]. It needs `make bench-tools`.
+Usage: python -m bench.features.size_sweep [--only COMMAND…] [--dimensions NAME…]. It needs `make bench-tools`.
 
 The commands and their required arguments come from COMMAND DOCS, so a new command is covered. Each runs alone and in a
 script, on fresh copies of a value that is large in one dimension. A line is printed if the processor time of
@@ -164,11 +164,11 @@ def line_of(ours: Side, theirs: Side, call: Command, is_write: bool) -> str | No
     return f"{usual_ms:.2f} to {large_ms:.2f} ms ({redis}); a PING waited {wait_ms:.0f} ms"
 
 
-def sweep(ours: Side, theirs: Side, only: list[str]) -> None:
+def sweep(ours: Side, theirs: Side, dimensions: list[Dimension], only: list[str]) -> None:
     """Print the report."""
     calls = [(group, call) for group, call in calls_of(ours.client) if not only or call[0].decode() in only]
     measured: set[Command] = set()
-    for dimension in DIMENSIONS:
+    for dimension in dimensions:
         ours.store(dimension)
         theirs.store(dimension)
         for call in [call for group, call in calls if group in (*dimension.groups, b"generic")]:
@@ -187,11 +187,13 @@ def main() -> None:
     """Start both servers and sweep."""
     parser = argparse.ArgumentParser(prog="python -m bench.features.size_sweep", description=__doc__)
     parser.add_argument("--only", nargs="+", default=[], type=str.lower, metavar="COMMAND")
-    only = parser.parse_args().only
+    parser.add_argument("--dimensions", nargs="+", choices=[each.name for each in DIMENSIONS])
+    options = parser.parse_args()
+    dimensions = [each for each in DIMENSIONS if not options.dimensions or each.name in options.dimensions]
     with Redan("os") as redan, Redis("os", program=TOOLS / "redis" / "bin" / "redis-server") as redis:
         redan.start()
         redis.start()
-        sweep(Side(redan), Side(redis), only)
+        sweep(Side(redan), Side(redis), dimensions, options.only)
 
 
 if __name__ == "__main__":

@@ -371,6 +371,9 @@ class ShardedWorld(Shard):
                 if host.is_running and host.feature_level < NEWEST_LEVEL:
                     host.kill()
             shard._heal(shard.members())
+        # Nor to a shard that is kept at its maxmemory.
+        for client in self.clients:
+            client.is_closing |= isinstance(client, Filler)
         written = self.ledger.answered_writes
         self._until(HEAL_SECONDS, self._is_plan_done, "the plan does not get done")
         self._until(HEAL_SECONDS, lambda: self.ledger.answered_writes > written, "the healed shards take no write")

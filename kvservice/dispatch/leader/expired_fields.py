@@ -30,7 +30,7 @@ HUGE_BYTES: Final = 16 * 1024 * 1024
 HUGE_FIELDS_MAX: Final = 50
 """The limit for a hash that costs more. After a snapshot or a script has copied it, removing a field copies up to four
 parts of its indexes: with a million fields, 250 removals then take 18 ms."""
-FACTOR_MAX: Final = 128
+FACTOR_MAX: Final = 512
 """By how much these limits can grow. Such an entry is applied in slices."""
 PAUSE_MS: Final = 10
 """The shortest time between two entries, unless the first left expired fields behind."""
