@@ -19,8 +19,7 @@ from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.value_types import content_of
 from kvservice.node.commands.registry import TABLE
-from kvservice.process import gc_policy
-from kvservice.process.lazy_freeing import SLICE_KEYS
+from kvservice.process import gc_policy, lazy_freeing
 from kvservice.protocol.reply import ErrorReply
 from kvservice.snapshots.taking import SLICE_KEYS
 from kvservice.state_machine.machine import Machine
@@ -69,7 +68,7 @@ def reap(machine: Machine, holds: Holds) -> None:
     more = True
     while more:
         with holds.step("freeing"):
-            more = free_slice(machine.databases, SLICE_KEYS)
+            more = free_slice(machine.databases, lazy_freeing.SLICE_KEYS)
 
 
 def send(machine: Machine, line: str) -> None:
