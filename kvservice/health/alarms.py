@@ -59,7 +59,7 @@ KINDS: Final = {
     "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
-    "process_memory": Kind(
+    "oversized_process": Kind(
         60, "a-process-is-far-larger-than-its-data", "A member uses far more memory than its data needs."
     ),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
@@ -273,7 +273,7 @@ def _oversized(name: str, report: Report) -> Alarm:
         "maxmemory does not limit the rest. INFO memory shows what clients and lazy free hold. If they do not explain "
         "it, restart the node while the others are up."
     )
-    return _alarm("process_memory", name, f"{name} uses far more memory than its data needs", text)
+    return _alarm("oversized_process", name, f"{name} uses far more memory than its data needs", text)
 
 
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:

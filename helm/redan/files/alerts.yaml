@@ -157,7 +157,7 @@ groups:
           description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
           runbook: "#a-write-has-hit-a-bug"
       - alert: RedanProcessMemory
-        expr: max by (namespace, job, shard) (redan_alarms{alarm="process_memory"}) > 0
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="oversized_process"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
