@@ -3,7 +3,7 @@
 Members keep their insertion positions. With up to 16 members a removal closes the gap; with more, the last member moves
 into it. The order therefore depends only on the commands: a random member is ``at(random position)``, the same on every
 node, and a scan goes from the last position down, with the number of remaining members as its cursor. Copies share
-memory until one of them changes (copy-on-write), so copying a million members takes some microseconds.
+memory until one of them changes (copy-on-write), so a copy takes one reference for thousands of members.
 
 Guarantees: the compiled classes and their Python fallbacks give the same results, order and digests.
 Leaves to the caller: random choices, size limits, and the semantics of commands.
