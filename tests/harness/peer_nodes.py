@@ -254,6 +254,7 @@ class Proxy:
         self._flows = asyncio.Event()
         self._flows.set()
         self._writers: list[asyncio.StreamWriter] = []
+        self._connecting: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self.bytes_relayed = 0
         self.cut_after_bytes: int | None = None
@@ -261,16 +262,22 @@ class Proxy:
         self.connections = 0
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, backlog=16)
-        self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        # asyncio's own server accepts in tasks that nobody can wait for, so it leaks a connection that comes late.
+        self._listener = socket.create_server(("127.0.0.1", 0), backlog=16)
+        self._listener.setblocking(False)
+        asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._server.close()
+        asyncio.get_running_loop().remove_reader(self._listener.fileno())
+        self._listener.close()
+        await asyncio.gather(*self._connecting)
         self.cut()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.sleep(0)  # an aborted transport closes its socket in the next turn
 
     def stall(self) -> None:
         """Relay nothing from here on; connections stay open."""
@@ -285,8 +292,19 @@ class Proxy:
             writer.transport.abort()
         self._writers.clear()
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _accept(self) -> None:
+        try:
+            connected, _ = self._listener.accept()
+        except (BlockingIOError, ConnectionAbortedError):
+            return
         self.connections += 1
+        task = asyncio.ensure_future(self._connect(connected))
+        self._connecting.add(task)
+        task.add_done_callback(self._connecting.discard)
+
+    async def _connect(self, connected: socket.socket) -> None:
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        reader, writer = await asyncio.open_connection(sock=connected)
         try:
             other_reader, other_writer = await asyncio.open_connection(self.host, self._port)
         except OSError:
