@@ -12,12 +12,14 @@ Reference: the Redis command pages of XINFO.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
+from typing import Final, TypeVar
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM, later, spans
 from kvservice.commands.streams.consumers import bad_syntax, named_group
 from kvservice.commands.streams.ids import entries_shown, shown
 from kvservice.commands.streams.progress import lag_of
@@ -42,6 +44,8 @@ GROUPS <key>
 STREAM <key> [FULL [COUNT <count>]]
     Tell what a stream has; with FULL also its groups and their consumers.
 """
+
+Item = TypeVar("Item")
 
 command = CommandGroup("stream")
 
@@ -118,43 +122,65 @@ command.container(
 )
 
 
+def _by_name(
+    stream: Stream, named_in: Callable[[Stream], Mapping[bytes, Item]], about: Callable[[Stream, bytes, Item], Reply]
+) -> Reply:
+    """Describe groups or consumers in the order of their names, as a long reply if they are many."""
+
+    def described(source: Stream) -> Iterator[list[Reply]]:
+        named = named_in(source)
+        names = sorted(named)
+        for first, length in spans(0, len(names)):
+            yield [about(source, name, named[name]) for name in names[first : first + length]]
+
+    count = len(named_in(stream))
+    if count < LONG_FROM:
+        return [*chain.from_iterable(described(stream))]
+    reply = later(list, stream, described)
+    reply.size = count
+    return reply
+
+
 @command(
     "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of consumers", tips="nondeterministic_output",
+    complexity="O(N) where N is the number of consumers", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def about_consumers(ctx: Context, args: Args) -> Reply:
     """Tells who reads for a group."""
-    group = named_group(_stream_at(ctx, args[2]), args[2], args[3])
     now_ms = ctx.clock.now_ms
-    return [
-        {
+
+    def about(_stream: Stream, name: bytes, consumer: Consumer) -> Reply:
+        return {
             b"name": name,
             b"pending": len(consumer.pending),
             b"idle": max(0, now_ms - consumer.seen_ms),
             b"inactive": -1 if consumer.active_ms == -1 else now_ms - consumer.active_ms,
         }
-        for name, consumer in sorted(group.consumers.shared.items())
-    ]
+
+    return _by_name(
+        _stream_at(ctx, args[2]), lambda stream: named_group(stream, args[2], args[3]).consumers.shared, about
+    )
 
 
 @command(
     "xinfo|groups key:0", "readonly", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of groups",
+    complexity="O(N) where N is the number of groups", sliced=True,
 )  # fmt: skip
 def about_groups(ctx: Context, args: Args) -> Reply:
     """Tells how far the groups of a stream are."""
-    stream = _stream_at(ctx, args[2])
-    return [
-        {
+    level = ctx.tables.level
+
+    def about(stream: Stream, name: bytes, group: Group) -> Reply:
+        return {
             b"name": name,
             b"consumers": len(group.consumers),
             b"pending": len(group.pending),
             b"last-delivered-id": shown(group.last_id),
             b"entries-read": group.read,
-            b"lag": lag_of(stream, group, ctx.tables.level),
+            b"lag": lag_of(stream, group, level),
         }
-        for name, group in sorted(stream.groups.shared.items())
-    ]
+
+    return _by_name(_stream_at(ctx, args[2]), lambda stream: stream.groups.shared, about)
 
 
 @command(

@@ -29,7 +29,7 @@ from tests.kvservice.dispatch.slicing.long_work import (
 from tests.kvservice.fake_node import START_MS, Bench, resp
 
 AT_THE_SPEED_OF_C = "It goes through strings or blocks at the speed of C: 3 to 110 ms for a million elements."
-OF_THE_NODE = "It goes through scripts, functions, channels, groups or consumers, which are no collection."
+OF_THE_NODE = "It goes through scripts, functions or channels, which are no collection."
 OF_A_SCRIPT = "Lua runs in a process of its own, and the commands that it calls pause."
 AS_ITS_POP = "It is the pop without waiting."
 IN_ONE_PIECE = {
@@ -40,7 +40,6 @@ IN_ONE_PIECE = {
     **dict.fromkeys(["script|exists", "script|load", "script|flush", "publish", "spublish"], OF_THE_NODE),
     **dict.fromkeys([f"function|{name}" for name in ("dump", "list", "flush", "restore")], OF_THE_NODE),
     **dict.fromkeys([f"pubsub|{name}" for name in ("channels", "numsub", "shardchannels", "shardnumsub")], OF_THE_NODE),
-    **dict.fromkeys(["xinfo|consumers", "xinfo|groups"], OF_THE_NODE),
     **dict.fromkeys(["eval", "evalsha", "fcall", "eval_ro", "evalsha_ro", "fcall_ro"], OF_A_SCRIPT),
     **dict.fromkeys(["blpop", "brpop", "blmpop", "bzmpop"], AS_ITS_POP),
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.structures import List
 from tests.kvservice.fake_node import Bench
@@ -106,3 +107,33 @@ def test_an_error_in_a_piece_is_the_reply_and_is_counted(bench: Bench) -> None:
 
 def test_a_transaction_has_its_whole_reply_at_once(bench: Bench) -> None:
     assert bench.run(bench.peer(), "MULTI", ALL, "EXEC")[-1] == [TEXTS]
+
+
+def without_times(described):
+    return [{name: value for name, value in each.items() if name not in (b"idle", b"inactive")} for each in described]
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+@pytest.mark.parametrize(
+    ("creation", "question"),
+    [("XGROUP CREATECONSUMER s g {}", "XINFO CONSUMERS s g"), ("XGROUP CREATE s {} 0", "XINFO GROUPS s")],
+)
+def test_many_consumers_or_groups_are_described_as_they_were(bench, at_once, creation, question):
+    one, other = bench.peer(), bench.peer()
+    names = [f"n{number}" for number in range(3000)]
+    bench.run(other, "XADD s 1 f v", "XADD s 2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g g COUNT 1 STREAMS s >")
+    bench.run(other, *map(creation.format, names))
+    [expected] = bench.run(other, "MULTI", question, "EXEC")[-1]
+    assert [each[b"name"].decode() for each in expected] == sorted(["g", *names])
+    assert [each[b"pending"] for each in expected] == [1] + [0] * 3000
+    bench.node.reads_at_once = at_once
+    bench.send(one, question)
+    move(bench)
+    changes = ["XREADGROUP GROUP g n999 STREAMS s >", "XACK s g 1", "XGROUP DELCONSUMER s g n998", "XADD s 3 f v"]
+    assert bench.run(other, *changes, "XGROUP DESTROY s g", "DEL s")[-2:] == [1, 1]
+    while free_slice(bench.machine.databases, 1000):
+        pass
+    assert one.taken() == []
+    assert finish(bench) > 5
+    [reply] = one.taken()
+    assert without_times(reply) == without_times(expected)
