@@ -198,7 +198,7 @@ class _Walk:
         """Pin the current state, unless it is pinned already. Call between entries."""
         machine = self._machine
         if self._walk is None:
-            self._walk = SnapshotWalk(machine.databases)
+            self._walk = SnapshotWalk(machine.databases, level=machine.tables.level)
             machine.add_reader(self._walk)
             self._stamp_ms = machine.clock.stamp_ms
             tables = {

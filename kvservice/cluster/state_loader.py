@@ -143,7 +143,6 @@ class StateLoader:
         """Return an empty machine to load a snapshot into."""
         machine = Machine(TABLE, self._opening.config.databases, random.Random)
         machine.on_defect = self._replica.machine.on_defect
-        machine.overflow.bound_bytes = self._replica.machine.overflow.bound_bytes
         return machine
 
     @property

@@ -249,7 +249,7 @@ def _xtrim(fallback):
         if stream is not None:
             entries = stream.entries
             excess = entries.n - length_max
-            if excess <= 0 or excess < len(entries.nodes()[0].ids):
+            if excess <= 0 or excess < entries.nodes()[0].count:
                 return 0
         return fallback(ctx, args)
 

@@ -122,7 +122,7 @@ class Admitter:
             # A queued command runs at EXEC, when the value may have another length.
             if spec.check_growth is not None and not is_queued:
                 length = partial(length_of, replica.machine, replica.runner.wall_clock_ms(), db)
-                spec.check_growth(args, length, replica.config.value_bytes_max)
+                spec.check_growth(args, length, replica.admitted_writes.string_bytes_max)
             if spec.deny_oom and replica.status.maxmemory and not replica.make_room([args], 0):
                 return OutOfMemory()
         except RequestError as refused:

@@ -246,7 +246,6 @@ class Replica:
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
         self.forwarder.batches.is_enabled = not config.maxmemory_policy.endswith(("-lru", "-lfu"))
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
-        self.machine.overflow.bound_bytes = self.admitted_writes.overflow_bytes
         self.machine.replies.bytes_max = config.output_buffer_bytes_max
         self.runner.meter.set_thresholds(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 

@@ -97,7 +97,7 @@ cdef inline int store(object db, object saver, Pending* pending, Found* found, o
     if found.value != NULL:
         freed_bytes = string_cost(found.value)
         if freed_bytes < 0:
-            # The old value is a collection, which may need lazy free, or a sparse string.
+            # The old value is a collection or a paged string, which may need lazy free.
             db.store(found.slot, key, value)
             return 0
     elif not is_unindexed(db, pending, found) or (not dict_size(found.keys) and db.blocked_clients is not None):

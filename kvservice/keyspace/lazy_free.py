@@ -18,8 +18,8 @@ from sys import getrefcount
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.values import Value
-from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
+from kvservice.keyspace.values import FREED_IN_PARTS, Value
+from kvservice.structures import LARGE_BYTES, Collection
 
 BLOCK_BYTES: Final = 512
 """A rough size: the blocks of a list are larger, those of other collections smaller."""
@@ -129,8 +129,8 @@ def _free_dropped(db: Database, budget: int) -> int:
 
 def _queue_large(db: Database, values: Iterable[Value]) -> None:
     """Queue the large collections among flushed values, so that they are not freed all at once."""
-    if not COLLECTIONS.isdisjoint(map(type, values)):
-        collections = [cast("Collection", value) for value in values if type(value) in COLLECTIONS]
+    if not FREED_IN_PARTS.isdisjoint(map(type, values)):
+        collections = [cast("Collection", value) for value in values if type(value) in FREED_IN_PARTS]
         db.free_lazily([value for value in collections if value.cost > LARGE_BYTES])
 
 

@@ -81,7 +81,7 @@ class LiveFields:
 
 def live_fields(stored: ExpiringHash, clock: Clock) -> Hash:
     """Return what a command reads in place of an expiring hash: its plain hash, or ``LiveFields`` if some are due."""
-    if stored.earliest_ms is None or stored.earliest_ms > clock.now_ms:
+    if (earliest_ms := stored.earliest_ms) is None or earliest_ms > clock.now_ms:
         return stored.fields
     return cast("Hash", LiveFields(stored, clock.stamp_ms, clock.now_ms))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from kvservice.keyspace.sparse_string import SparseString
+from kvservice.keyspace.paged_string import PagedString, raw_string
 from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 
@@ -37,6 +37,9 @@ class ValueType(NamedTuple):
 
 COLLECTIONS_LEVEL: Final = 2
 """The feature level that introduced collections, and so the level of every command that creates one."""
+
+STRING_PIECE_CODE: Final = 9
+"""From feature level 4 on, a ``PagedString`` is written in pieces with this code, as if it were a list of strings."""
 
 VALUE_TYPES: Final[dict[type, ValueType]] = {}
 VALUE_TYPES_BY_CODE: Final[dict[int, ValueType]] = {}
@@ -72,7 +75,7 @@ def content_of(value: Value) -> Value | tuple[int, int, int]:
     """Return something that compares equal for equal values: for a collection, its encoding, length and digest."""
     if type(value) in COLLECTIONS:
         return value.encoding, len(value), value.digest()  # type: ignore[union-attr,arg-type]
-    return bytes(value) if type(value) is SparseString else value
+    return value
 
 
 def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
@@ -93,8 +96,11 @@ def register_collection(value_class: type[Collection], type_name: bytes, code: i
 
 register(bytes, ValueType(b"string", 0, _text_encoding, _same, _same, _same))
 register(int, ValueType(b"string", 1, lambda _value: b"int", _same, _same, _same))
-register(bytearray, ValueType(b"string", 2, lambda _value: b"raw", bytearray, bytes, bytearray))
-VALUE_TYPES[SparseString] = VALUE_TYPES[bytearray]._replace(copied=_same)
+register(bytearray, ValueType(b"string", 2, lambda _value: b"raw", bytearray, bytes, raw_string))
+VALUE_TYPES[PagedString] = VALUE_TYPES[bytearray]._replace(copied=PagedString.copy)
+VALUE_TYPES_BY_CODE[STRING_PIECE_CODE] = VALUE_TYPES[PagedString]._replace(
+    code=STRING_PIECE_CODE, thawed=lambda frozen: PagedString(frozen[1])
+)
 register_collection(Hash, b"hash", 3, (b"listpack", b"hashtable"))
 register_collection(List, b"list", 4, (b"listpack", b"quicklist"))
 register_collection(Set, b"set", 5, (b"intset", b"listpack", b"hashtable"))

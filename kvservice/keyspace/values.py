@@ -2,7 +2,7 @@
 
 A string has no wrapper object. Its Python type is its encoding: ``int`` is Redis's int, ``bytes`` is embstr or raw by
 length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw. A
-``SparseString`` stands for a ``bytearray``, and is counted like one.
+``PagedString`` stands for a long ``bytearray``, and is counted like one.
 
 Guarantees: ``cost_of`` follows CPython's allocator (16-byte steps), so that the sums agree with the process's growth.
 Leaves to the caller: never storing a ``bytes`` that spells a canonical 64-bit integer where Redis would store an int.
@@ -12,13 +12,15 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from kvservice.keyspace.sparse_string import SparseString
-from kvservice.structures import Collection
+from kvservice.keyspace.paged_string import PagedString
+from kvservice.structures import COLLECTIONS, Collection
 
-StringValue: TypeAlias = bytes | bytearray | int | SparseString
+StringValue: TypeAlias = bytes | bytearray | int | PagedString
 Value: TypeAlias = StringValue | Collection
 
-STRING_TYPES: Final = (bytes, int, bytearray, SparseString)
+STRING_TYPES: Final = (bytes, int, bytearray, PagedString)
+FREED_IN_PARTS: Final = COLLECTIONS | {PagedString}
+"""The classes that have the method ``free``, for lazy free."""
 STRING_BYTES_MAX: Final = 512 * 1024 * 1024
 """A string never grows beyond this, on any node, whatever its configuration says: Redis's proto-max-bulk-len."""
 

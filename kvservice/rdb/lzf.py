@@ -56,6 +56,12 @@ def decompress_in_python(packed: bytes, size: int) -> bytes:
     return bytes(text)
 
 
+def as_literals(text: bytes) -> bytes:
+    """Return the tokens for a text that ``compress`` does not shorten. The tokens of several texts can be joined."""
+    runs = [text[at : at + LITERAL] for at in range(0, len(text), LITERAL)]
+    return b"".join([b"%c%b" % (len(run) - 1, run) for run in runs])
+
+
 def no_compression(text: bytes) -> bytes | None:
     """Return None, so that the string is stored uncompressed."""
     return None

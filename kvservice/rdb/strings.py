@@ -9,13 +9,13 @@ Reference: Redis RDB format, "Length encoding" and "String encoding".
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import isnan
 from struct import Struct
 from typing import Any, Final, TypeVar
 
 from kvservice.keyspace.values import compact
-from kvservice.rdb.lzf import compress, expanded
+from kvservice.rdb.lzf import as_literals, compress, expanded
 from persistence.compiled import load
 
 COMPRESSED_BYTES_MIN: Final = 21
@@ -62,6 +62,24 @@ def encoded_bytes(text: bytes) -> bytes:
         if packed:
             return bytes((LZF,)) + encoded_length(len(packed)) + encoded_length(len(text)) + packed
     return encoded_length(len(text)) + text
+
+
+def encoded_in_pieces(pieces: Callable[[], Iterator[bytes]], length: int) -> Iterator[bytes]:
+    """Yield the encoding of a long string. It is first compressed piece by piece, with a yield of b"" after each."""
+    packed: list[bytes | None] = []
+    for piece in pieces():
+        packed.append(compress(piece))
+        yield b""
+    if not any(packed):
+        yield encoded_length(length)
+        yield from pieces()
+        return
+    tokens: list[bytes] = []
+    for piece, shorter in zip(pieces(), packed, strict=True):
+        tokens.append(shorter or as_literals(piece))
+        yield b""
+    yield bytes((LZF,)) + encoded_length(sum(map(len, tokens))) + encoded_length(length)
+    yield from tokens
 
 
 def encoded_strings_in_python(texts: list[bytes]) -> bytes:

@@ -354,7 +354,8 @@ class Config(BaseModel):
     key_bytes_max: Size = _clients(64 * KB, "Maximum size of a key.", unit="bytes", mutable=True, ge=1, le=512 * MB)
     value_bytes_max: Size = _clients(
         16 * MB, "Maximum size of a command argument and of a value that a command creates. A cluster supports at "
-        "most 32mb.", unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
+        "most 32mb. If this is not set and maxmemory is, a string such as a bitmap can grow to 512mb.",
+        unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
         GB, "Maximum bytes of commands that one connection has sent but the node has not executed; above it, the "
@@ -523,6 +524,7 @@ class Config(BaseModel):
         assert changes.keys() <= MUTABLE_FIELDS, f"not mutable: {changes.keys() - MUTABLE_FIELDS}"
         changed = Config.model_validate({**self.__dict__, **changes})
         self.__dict__.update(changed.__dict__)
+        self.model_fields_set.update(changes)
 
     @property
     def peer_domain(self) -> str:

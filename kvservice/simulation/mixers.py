@@ -25,6 +25,7 @@ from typing import Final
 
 from kvservice.commands.internal import leases, request_ids, txn, versions
 from kvservice.errors import RequestError
+from kvservice.keyspace.paged_string import PAGE_BYTES
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply, Status
 from kvservice.protocol.table import Args
@@ -191,7 +192,9 @@ class Mixer(Client):
     def _ballast(self) -> Commands:
         """Return a short transaction that takes much memory, and may be evicted."""
         key = b"ballast%d" % self._random.randrange(20)
-        return [[b"MULTI"], [b"SETRANGE", key, b"%d" % BALLAST_BYTES, b"x"], [b"EXPIRE", key, b"600"], [b"EXEC"]]
+        grow = [b"SETRANGE", key, b"%d" % BALLAST_BYTES, b"x"]
+        count_across_pages = [b"BITFIELD", key, b"INCRBY", b"u16", b"%d" % (8 * PAGE_BYTES - 8), b"255"]
+        return [[b"MULTI"], grow, count_across_pages, [b"EXPIRE", key, b"600"], [b"EXEC"]]
 
     def _new_value(self) -> bytes:
         self._value_counter += 1

@@ -17,8 +17,10 @@ from functools import partial
 from hashlib import sha1
 from typing import Any, Final, NamedTuple, cast
 
-from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, text_of
+from kvservice.keyspace.paged_string import PagedString
+from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, StringValue, Value, text_of
 from kvservice.state_machine.snapshot import parts_of
+from kvservice.state_machine.snapshot_slot import InPieces
 from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from kvservice.structures.streams import entries_among, parts_of_id
 
@@ -113,8 +115,26 @@ def _string_digest(value: StringValue, start: int) -> int:
     return _mixed(_begun(_STRING, start), text_of(value))
 
 
+class _LongText:
+    """Computes ``_string_digest`` from the pieces of a string."""
+
+    def __init__(self) -> None:
+        self._state = _hash()
+        self.add = self._state.update
+
+    def digest(self, start: int) -> int:
+        number = _begun(_STRING, start) ^ int.from_bytes(self._state.digest(), "big")
+        return _number(number.to_bytes(DIGEST_BYTES, "big"))
+
+
 def digesting(value: Value, *, has_expiry: bool) -> Generator[None, None, int]:
-    """Compute the digest of a value, yielding after each piece of a collection."""
+    """Compute the digest of a value, yielding after each piece of a large one."""
+    if isinstance(value, PagedString):
+        text = _LongText()
+        for piece in value.pieces():
+            text.add(piece)
+            yield
+        return _with_ttl(text.digest(0), has_expiry=has_expiry)
     if type(value) in STRING_TYPES:
         return _with_ttl(_string_digest(cast("StringValue", value), 0), has_expiry=has_expiry)
     value = cast("Collection", value)
@@ -137,11 +157,11 @@ def shown(digest: int) -> bytes:
 
 
 class _Piece(NamedTuple):
-    """A collection of which more pieces may follow."""
+    """A value of which more pieces may follow."""
 
     database: int
     key: bytes
-    digest: int
+    digest: int | _LongText
     """Of the pieces so far, without the TTL."""
     has_expiry: bool
     is_live: bool
@@ -162,26 +182,31 @@ class DatasetDigest:
         for database, values, expiries in parts_of(chunk):
             for (key, value), due_ms in zip(values.items(), expiries, strict=True):
                 is_live = due_ms is None or due_ms > stamp_ms
-                if type(value) not in STRING_TYPES:
-                    self._add_piece(database, key, cast("Collection", value), due_ms is not None, is_live)
+                if type(value) in FREED_IN_PARTS:
+                    self._add_piece(database, key, cast("InPieces", value), due_ms is not None, is_live)
                 elif is_live:
                     digest = _string_digest(cast("StringValue", value), _mixed(0, key))
                     self._add_key(database, _with_ttl(digest, has_expiry=due_ms is not None))
 
-    def _add_piece(self, database: int, key: bytes, value: Collection, has_expiry: bool, is_live: bool) -> None:
-        """Hash a collection or a piece of one. The pieces of a large collection are consecutive and have its key."""
+    def _add_piece(self, database: int, key: bytes, value: InPieces, has_expiry: bool, is_live: bool) -> None:
+        """Hash a value or a piece of one. The pieces of a large value are consecutive and have its key."""
         piece = self._open
         if piece is None or piece.key != key or piece.database != database:
             self._close()
-            piece = _Piece(database, key, _begun(_TYPES[type(value)], _mixed(0, key)), has_expiry, is_live)
-        if piece.is_live:
-            piece = piece._replace(digest=_TYPES[type(value)].take(piece.digest, value.items()))
+            start = _LongText() if isinstance(value, PagedString) else _begun(_TYPES[type(value)], _mixed(0, key))
+            piece = _Piece(database, key, start, has_expiry, is_live)
+        if piece.is_live and isinstance(piece.digest, _LongText):
+            piece.digest.add(text_of(value))
+        elif piece.is_live:
+            items = cast("Collection", value).items()
+            piece = piece._replace(digest=_TYPES[type(value)].take(cast("int", piece.digest), items))
         self._open = piece
 
     def _close(self) -> None:
         piece, self._open = self._open, None
         if piece is not None and piece.is_live:
-            self._add_key(piece.database, _with_ttl(piece.digest, has_expiry=piece.has_expiry))
+            digest = piece.digest.digest(_mixed(0, piece.key)) if isinstance(piece.digest, _LongText) else piece.digest
+            self._add_key(piece.database, _with_ttl(digest, has_expiry=piece.has_expiry))
 
     def _add_key(self, database: int, digest: int) -> None:
         total = self._totals.get(database, 0)

@@ -31,9 +31,9 @@ import msgspec
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.large_slots import LIST_BITS, LISTS, LargeSlot
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import each
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.value_types import VALUE_TYPES, content_of, type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.origins import end_of_origin_header
@@ -330,7 +330,7 @@ class Reading:
                 code, text = 0, value
             elif type(value) is int:
                 code, text = 1, b"%d" % value
-            elif type(value) is bytearray or type(value) is SparseString:
+            elif type(value) is bytearray or type(value) is PagedString:
                 code, text = BYTEARRAY_CODE, value  # type: ignore[assignment]
             else:
                 code, text = type_of(value).code, _pack(content_of(value))

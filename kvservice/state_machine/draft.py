@@ -239,7 +239,7 @@ class Draft:
         # The replay counts expired fields for INFO.
         self._is_exact &= not self.context.expired_fields
         self.context.expired_fields = 0
-        journal = self.journal if self._is_exact and not machine.overflow.is_reached else None
+        journal = self.journal if self._is_exact else None
         if journal is None:
             self.journal.release()
         based_on = self._digest, self._stamp_ms

@@ -82,7 +82,11 @@ class KeyDigests:
 
     def _add(self, database: int, key: bytes, type_name: bytes, content: Any) -> None:
         about, beginning = _number(database, key, type_name, self._expiry_ms), b""
-        if type_name == b"string":
+        if type_name == b"string" and type(content) is list:
+            _form, [text] = content  # The pieces of a string always have the same size.
+            digest, beginning = _number(about, self._length, text), text[:VALUE_BYTES_SHOWN]
+            self._length += len(text)
+        elif type_name == b"string":
             text = b"%d" % content if type(content) is int else content
             digest, self._length, beginning = _number(about, text), len(text), text[:VALUE_BYTES_SHOWN]
         else:
@@ -95,6 +99,7 @@ class KeyDigests:
         if self._buckets:
             before = self._described.get((database, key))
             digest = (digest + (before.digest if before is not None else 0)) & MASK
+            beginning = beginning if before is None else before.beginning
             self._described[database, key] = KeyDigest(
                 database, key[:KEY_BYTES_SHOWN], key_crc, type_name, self._length, beginning, self._expiry_ms, digest
             )

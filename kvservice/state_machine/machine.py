@@ -17,7 +17,6 @@ from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
-from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.pausing import each, paced
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.origins import end_of_origin_header
@@ -56,7 +55,6 @@ class Machine:
         self.clock = Clock()
         self.databases = [Database(index, self.clock) for index in range(databases)]
         self.memory = MemoryMeter(self.databases)
-        self.overflow = Overflow(self.databases)
         self._random_source_for = random_source_for
         self.context = Context(self.clock, self.databases, random_source_for)
         self.context.call = self._call_nested
@@ -204,13 +202,14 @@ class Machine:
 
     def begin_walk(self) -> SnapshotWalk:
         """Begin a snapshot of the state as it is now; set ``snapshot`` to None when it has ended."""
-        walk = SnapshotWalk(self.databases, self.once.answers(), self.digests.state(), self.tables.records())
+        tables = self.tables
+        walk = SnapshotWalk(self.databases, self.once.answers(), self.digests.state(), tables.records(), tables.level)
         self.snapshot = walk
         return walk
 
     def loader(self) -> SnapshotLoader:
         """Return a loader that reads a snapshot into this machine, which must be empty. Call ``stand_at`` after it."""
-        return SnapshotLoader(self.databases, self.once, self.tables, self.overflow)
+        return SnapshotLoader(self.databases, self.once, self.tables)
 
     def stand_at(self, index: int, term: int, stamp_ms: int, chain: ChainState | None) -> None:
         """Resume at the log position of a loaded snapshot; ``chain`` is the digest state stored in the snapshot."""
@@ -323,8 +322,6 @@ class Machine:
                 reply = self.error_reply(spec, error, mode, meter)
             # The commands inside EXEC or TXN have passed through here already, so the outer reply is skipped.
             if is_top_level and spec.inside is None:
-                if not spec.takes_fast_path and spec.deny_oom and self.overflow.is_reached:
-                    self.overflow.shrink(context.db, spec.keys_of(args))
                 if type(reply) in SHORT_TYPES:
                     if spec.is_write:
                         written.append(reply)

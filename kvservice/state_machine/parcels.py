@@ -30,13 +30,12 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, Other, Plain, piece_of
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, Other, Plain, has_pieces, piece_of
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.versions import VersionTable
-from kvservice.structures import COLLECTIONS, Collection
 
 LENGTH_BYTES: Final = 8
 FRAME_BYTES: Final = 32 * 1024
@@ -97,7 +96,7 @@ def _frames(
         yield from (("unplaced", some) for some in pieces(unplaced))
     yield from (("answers", some) for some in pieces(context.once.answers_of(slots)))
     for db, slot, keys in live:
-        yield from _frames_of_slot(db, slot, keys)
+        yield from _frames_of_slot(db, slot, keys, tables.level)
 
 
 def _live_keys(db: Database, slot: int) -> list[bytes]:
@@ -110,21 +109,21 @@ def _live_keys(db: Database, slot: int) -> list[bytes]:
     return [key for key in each(keys) if key in db.values[slot]] if expired else keys
 
 
-def _frames_of_slot(db: Database, slot: int, keys: list[bytes]) -> Iterator[Frame]:
+def _frames_of_slot(db: Database, slot: int, keys: list[bytes], level: int) -> Iterator[Frame]:
     values, expiry_times = db.values[slot], db.expiry_times(slot)
     plain: Plain = {}
     others: list[Other] = []
     size_bytes = 0
     for key in keys:
         value = values[key]
-        rest: Iterator[Any] = iter(())
+        rest: Iterator[tuple[int, Any]] = iter(())
         if type(value) in PLAIN:
             plain[key] = cast("bytes | int", value)
             size_bytes += cost_of(value)
         else:
-            rest = _pieces_of(value)
+            rest = _pieces_of(value, level)
             plain[key] = None
-            others.append((key, type_of(value).code, next(rest)))
+            others.append((key, *next(rest)))
             # Not the cost, which for a collection differs between nodes.
             size_bytes += len(_encode(others[-1]))
         following = next(rest, None)
@@ -132,20 +131,20 @@ def _frames_of_slot(db: Database, slot: int, keys: list[bytes]) -> Iterator[Fram
             yield "keys", db.index, slot, plain, [*map(expiry_times.get, plain)] if expiry_times else None, others
             plain, others, size_bytes = {}, [], 0
         while following is not None:
-            yield "keys", db.index, slot, {key: None}, None, [(key, type_of(value).code, following)]
+            yield "keys", db.index, slot, {key: None}, None, [(key, *following)]
             following = next(rest, None)
 
 
-def _pieces_of(value: Value) -> Iterator[Any]:
-    """Yield a frozen value; a collection in as many pieces as it needs."""
-    if type(value) not in COLLECTIONS:
-        yield type_of(value).frozen(value)
+def _pieces_of(value: Value, level: int) -> Iterator[tuple[int, Any]]:
+    """Yield the code and the frozen form of a value, in as many pieces as it needs."""
+    if not has_pieces(value, level):
+        yield type_of(value).code, type_of(value).frozen(value)
         return
-    collection, first = cast("Collection", value), 0
-    while first < len(collection):
-        items = piece_of(collection, first, PIECE)
-        first += len(items)
-        yield [collection.encoding, items]
+    large, first = cast("InPieces", value), 0
+    while first < len(large):
+        code, frozen, count = piece_of(large, first, PIECE)
+        first += count
+        yield code, frozen
 
 
 def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> None:

@@ -7,7 +7,7 @@ slot of 60 keys takes a few microseconds longer.
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, expiries,
 others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
 frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
-same key, the items are appended to that collection.
+same key, the items are appended to that collection. From feature level 4 on, a paged string comes in pieces too.
 Chunks with answers (the replies stored for request ids, oldest first) follow those with parts.
 ``end`` is nil except in the last chunk, where it is [{database: number of keys}, state of the digest's chain or nil].
 Chunks with records of tables (state_machine/tables/registry) come last and have a fourth element: [[code, record], …].
@@ -31,7 +31,6 @@ import google_crc32c
 import msgspec
 
 from kvservice.keyspace.database import NO_VALUES, Database, TooFewDatabases
-from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import Value
@@ -39,6 +38,7 @@ from kvservice.state_machine.digest import ChainState
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, Other, Plain, SnapshotSlot
 from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
+from replication.feature_level import NEWEST_LEVEL
 
 PASSED_MAX: Final = 256
 """How many empty slots are skipped at once: that takes 1 us, against 0.1 us for each slot alone."""
@@ -78,8 +78,8 @@ class SnapshotDataTooNew(SnapshotDataDamaged):
 def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[int | None]]]:
     """Yield (database, values by key, expiry time in ms or None for each key) for each part of a chunk.
 
-    A large collection comes in consecutive pieces, each alone in its part. A part whose key and database are those of
-    the previous part, in this chunk or the one before, continues that collection. Only the first piece has the expiry
+    A large value comes in consecutive pieces, each alone in its part. A part whose key and database are those of
+    the previous part, in this chunk or the one before, continues that value. Only the first piece has the expiry
     time; the others have None.
     """
     for index, _slot, plain, expiries, others in _decoder.decode(chunk)[0]:
@@ -106,8 +106,10 @@ class SnapshotWalk:
         answers: Sequence[Answer] = (),
         chain: ChainState | None = None,
         tables: Sequence[tuple[int, Iterable[Record]]] = (),
+        level: int = NEWEST_LEVEL,
     ) -> None:
-        # tables: the records of each, by its code.
+        # tables: the records of each, by its code. level: the feature level of those who read the chunks.
+        self._level = level
         self._answers = deque(answers)
         self._chain = chain
         self._records = ((code, record) for code, records in tables for record in records)
@@ -137,7 +139,7 @@ class SnapshotWalk:
         self._is_saved[slot] = 1
         for index, values, expires in self._captured:
             if values[slot]:
-                self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot]))
+                self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot], self._level))
                 values[slot] = NOTHING
                 expires[slot] = None
 
@@ -232,11 +234,8 @@ class SnapshotWalk:
 class SnapshotLoader:
     """Loads the chunks of a snapshot, in order, into empty databases and tables."""
 
-    def __init__(
-        self, databases: Sequence[Database], once: RequestIdTable, tables: StateTables, overflow: Overflow | None = None
-    ) -> None:
+    def __init__(self, databases: Sequence[Database], once: RequestIdTable, tables: StateTables) -> None:
         self._databases = databases
-        self._overflow = overflow
         self._once = once
         self._tables = tables
         self.is_finished = False
@@ -292,8 +291,6 @@ class SnapshotLoader:
             if not (index >= 0 and 0 <= slot < SLOTS):
                 raise SnapshotDataDamaged(f"no place for database {index}, slot {slot}")
             _load_part(self._databases[index], slot, values, expiries, others)
-            if others and self._overflow is not None and self._overflow.is_reached:
-                self._overflow.shrink(self._databases[index], [key for key, _code, _frozen in others])
 
     def _check_counts(self, counts: dict[int, int]) -> None:
         for index, count in counts.items():

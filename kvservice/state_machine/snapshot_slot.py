@@ -16,10 +16,12 @@ from sys import getsizeof
 from typing import Any, Final, NamedTuple
 
 from kvservice.keyspace.expiry_times import ExpiryTimes
-from kvservice.keyspace.value_types import type_of
+from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
+from kvservice.keyspace.value_types import STRING_PIECE_CODE, type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 from kvservice.structures.untracked import untracked
+from replication.feature_level import LEVEL_4
 
 CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
@@ -31,6 +33,7 @@ PLAIN: Final = frozenset({bytes, int})
 
 Other = tuple[bytes, int, Any]
 """Key, type code and frozen value, for a value that is neither ``bytes`` nor ``int``."""
+InPieces = Collection | PagedString
 Plain = dict[bytes, int | bytes | None]
 
 
@@ -49,9 +52,12 @@ class Part(NamedTuple):
 class SnapshotSlot:
     """The copied content of one slot of one database."""
 
-    __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "done", "expiries", "slot", "values")
+    __slots__ = ("_copies", "_is_plain", "_items", "_level", "_open", "db", "done", "expiries", "slot", "values")
 
-    def __init__(self, db: int, slot: int, values: dict[bytes, Value], expiries: ExpiryTimes | None) -> None:
+    def __init__(
+        self, db: int, slot: int, values: dict[bytes, Value], expiries: ExpiryTimes | None, level: int
+    ) -> None:
+        self._level = level
         self.db = db
         self.slot = slot
         self.expiries = expiries.copy() if expiries else None
@@ -67,10 +73,10 @@ class SnapshotSlot:
             untracked(self._copies)
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
         """The items of ``values`` that ``next_part`` has not returned yet."""
-        self._open: tuple[bytes, Collection, int] | None = None
-        """The key and copy of the large collection in progress, and the position of its next element."""
-        self.done: list[Collection] = []
-        """Copies of large collections that are completely handed out."""
+        self._open: tuple[bytes, InPieces, int] | None = None
+        """The key and copy of the large value in progress, and the position of its next element or byte."""
+        self.done: list[InPieces] = []
+        """Copies of large values that are completely handed out."""
 
     def is_small(self) -> bool:
         """Return whether the slot fits into one part and has only ``bytes`` and ``int`` values."""
@@ -89,10 +95,10 @@ class SnapshotSlot:
                 size += getsizeof(value)
             else:
                 copy = self._copies.pop(key)
+                if cost_of(copy) > LARGE_BYTES and has_pieces(copy, self._level):
+                    self._open = key, copy, 0  # type: ignore[assignment]
+                    return part._replace(elements=elements) if part.values else self.next_part(elements_max)
                 if type(copy) in COLLECTIONS:
-                    if cost_of(copy) > LARGE_BYTES:
-                        self._open = key, copy, 0  # type: ignore[assignment]
-                        return part._replace(elements=elements) if part.values else self.next_part(elements_max)
                     elements += len(copy)  # type: ignore[arg-type]
                 size += cost_of(copy)
                 kind = type_of(copy)
@@ -103,23 +109,33 @@ class SnapshotSlot:
                 break
         return part._replace(elements=elements) if part.values else None
 
-    def _next_piece(self, key: bytes, copy: Collection, first: int, elements_max: int) -> Part:
-        items = piece_of(copy, first, elements_max)
-        end = first + len(items)
-        if end < len(copy):
-            self._open = key, copy, end
+    def _next_piece(self, key: bytes, copy: InPieces, first: int, elements_max: int) -> Part:
+        code, frozen, count = piece_of(copy, first, elements_max)
+        if first + count < len(copy):
+            self._open = key, copy, first + count
         else:
             self._open = None
             self.done.append(copy)
-        return Part({key: None}, [(key, type_of(copy).code, [copy.encoding, items])], first > 0, len(items))
+        return Part({key: None}, [(key, code, frozen)], first > 0, min(count, elements_max))
 
 
-def piece_of(value: Collection, first: int, elements_max: int) -> list[Any]:
-    """Return items of a collection from a position on: at least one, and otherwise no more than fit into a chunk."""
+def has_pieces(value: Value, level: int) -> bool:
+    """Return whether a value can be written in pieces at a feature level."""
+    return type(value) in COLLECTIONS or (type(value) is PagedString and level >= LEVEL_4)
+
+
+def piece_of(value: InPieces, first: int, elements_max: int) -> tuple[int, list[Any], int]:
+    """Return the code and the frozen form of a value from a position on, and how many elements or bytes that has.
+
+    It has at least one, and otherwise no more than fit into a chunk.
+    """
+    if isinstance(value, PagedString):
+        text = value[first : first + PIECE_BYTES]
+        return STRING_PIECE_CODE, [0, [text]], len(text)
     items: list[Any] = value.items(first, elements_max)
     while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
         del items[len(items) // 2 :]
-    return items
+    return type_of(value).code, [value.encoding, items], len(items)
 
 
 def _bytes_of(items: list[Any]) -> int:

@@ -15,33 +15,41 @@ from collections.abc import Iterable, Sequence
 from sys import getrefcount
 from typing import Final
 
+import msgspec
+
 from kvservice.structures.runs import ALL
 from kvservice.structures.selected import Hash, SortedSet
-from kvservice.structures.untracked import untracked
 
 DEADLINE_MAX_MS: Final = (1 << 46) - 1
 """The latest deadline that Redis accepts, in the year 4199. A score holds it exactly."""
-EMPTY_BYTES: Final = 128
-"""What the object and its two integers cost."""
+EMPTY_BYTES: Final = 32
+"""What the object itself costs."""
+UNSUMMED_MAX: Final = 16
+"""Up to this many deadlines, the digest reads them all."""
 
 
 def _weight(field: bytes, deadline_ms: int) -> int:
     return crc32(field, crc32(deadline_ms.to_bytes(8, "little")))
 
 
-class ExpiringHash:
+def _weights(deadlines: Iterable[tuple[bytes, float]]) -> int:
+    return sum([_weight(field, int(score)) for field, score in deadlines])
+
+
+class _Summed(msgspec.Struct, gc=False, eq=False):
+    """Many deadlines, with the sum of their weights."""
+
+    deadlines: SortedSet
+    weights: int
+
+
+# There may be millions of these. With two attributes and no header for the garbage collector, each takes 32 bytes.
+class ExpiringHash(msgspec.Struct, gc=False, eq=False):
     """Fields with a value, and some with a deadline in ms since the epoch."""
 
-    __slots__ = ("_weights", "deadlines", "earliest_ms", "fields")
-
-    def __init__(self, fields: Hash | None = None) -> None:
-        self.fields = Hash() if fields is None else fields
-        """Others may add fields and change values here, but not remove any."""
-        self.deadlines = SortedSet()
-        """Read-only for others. Its positions differ after a snapshot, so only its ranks may be used."""
-        self.earliest_ms: int | None = None
-        self._weights = 0
-        untracked(self)
+    fields: Hash = msgspec.field(default_factory=Hash)
+    """Others may add fields and change values here, but not remove any."""
+    _deadlines: SortedSet | _Summed = msgspec.field(default_factory=SortedSet)
 
     def __len__(self) -> int:
         return len(self.fields)
@@ -62,6 +70,18 @@ class ExpiringHash:
 
     # -- deadlines ----------------------------------------------------------------------------------------------------
 
+    @property
+    def deadlines(self) -> SortedSet:
+        """Read-only for others. Its positions differ after a snapshot, so only its ranks may be used."""
+        stored = self._deadlines
+        return stored.deadlines if isinstance(stored, _Summed) else stored
+
+    @property
+    def earliest_ms(self) -> int | None:
+        """The earliest deadline, or None."""
+        score = self.deadlines.lowest
+        return None if score is None else int(score)
+
     def deadline_of(self, field: bytes) -> int | None:
         """Return a field's deadline, or None."""
         score = self.deadlines.get(field)
@@ -69,30 +89,19 @@ class ExpiringHash:
 
     def set_deadline(self, field: bytes, deadline_ms: int) -> None:
         """Set or replace the deadline of a stored field."""
-        old_ms = self.deadline_of(field)
-        if old_ms is not None:
-            self._weights -= _weight(field, old_ms)
-        self._weights += _weight(field, deadline_ms)
-        self.deadlines.put(field, float(deadline_ms))
-        if self.earliest_ms is None or deadline_ms <= self.earliest_ms:
-            self.earliest_ms = deadline_ms
-        elif old_ms == self.earliest_ms:
-            self._find_earliest()
+        stored = self._deadlines
+        if isinstance(stored, _Summed):
+            old_ms = self.deadline_of(field)
+            stored.weights += _weight(field, deadline_ms) - (0 if old_ms is None else _weight(field, old_ms))
+            stored.deadlines.put(field, float(deadline_ms))
+        elif stored.put(field, float(deadline_ms)) and len(stored) > UNSUMMED_MAX:
+            self._deadlines = _Summed(stored, _weights(stored.items()))
 
     def persist(self, field: bytes) -> bool:
         """Remove a field's deadline; return whether it had one."""
-        old_ms = self.deadline_of(field)
-        if old_ms is None:
-            return False
-        self._weights -= _weight(field, old_ms)
-        self.deadlines.remove(field)
-        if old_ms == self.earliest_ms:
-            self._find_earliest()
-        return True
-
-    def _find_earliest(self) -> None:
-        first = self.deadlines.range(0, 1)
-        self.earliest_ms = int(first[0][1]) if first else None
+        if isinstance(self._deadlines, _Summed) and (old_ms := self.deadline_of(field)) is not None:
+            self._deadlines.weights -= _weight(field, old_ms)
+        return self.deadlines.remove(field)
 
     def count_due(self, until_ms: int) -> int:
         """Return how many fields have a deadline at or before ``until_ms``."""
@@ -101,8 +110,8 @@ class ExpiringHash:
     def remove_due(self, until_ms: int, limit: int) -> int:
         """Remove up to ``limit`` of those fields, by deadline and then by name; return how many."""
         taken = self.deadlines.take(0, min(limit, self.count_due(until_ms)))
-        self._weights -= sum([_weight(field, int(score)) for field, score in taken])
-        self._find_earliest()
+        if isinstance(self._deadlines, _Summed):
+            self._deadlines.weights -= _weights(taken)
         return self.fields.remove_all([field for field, _score in taken], 0)
 
     def due_among(self, names: Iterable[bytes], until_ms: int) -> list[bytes]:
@@ -145,13 +154,14 @@ class ExpiringHash:
 
     def copy(self) -> ExpiringHash:
         """Return an independent copy."""
-        new = ExpiringHash(self.fields.copy())
-        new.deadlines, new.earliest_ms, new._weights = self.deadlines.copy(), self.earliest_ms, self._weights
-        return new
+        stored, copy = self._deadlines, self.deadlines.copy()
+        return ExpiringHash(self.fields.copy(), _Summed(copy, stored.weights) if isinstance(stored, _Summed) else copy)
 
     def digest(self) -> int:
         """Return a checksum of fields, values, positions and deadlines."""
-        return (self._weights & ALL) << 32 | self.fields.digest()
+        stored = self._deadlines
+        weights = stored.weights if isinstance(stored, _Summed) else _weights(stored.items())
+        return (weights & ALL) << 32 | self.fields.digest()
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped hash; return whether more is left."""

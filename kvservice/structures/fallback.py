@@ -303,6 +303,11 @@ class SortedSet(Table):
             i, offset = self._find((score, key), bisect_right if equal else bisect_left)
         return sum(map(len, self.order.runs[:i])) + offset
 
+    @property
+    def lowest(self) -> float | None:
+        """The lowest score; None if there is no member."""
+        return self.order.runs[0][0][0] if self.order.runs else None
+
     def range(self, first: int, count: int) -> list[tuple[bytes, float]]:
         """Return members and scores from a rank on, lowest first."""
         return [(key, score) for score, key in self.order.items(first, count)]

@@ -40,6 +40,11 @@ class Block(Generic[Held]):
         self.owner = owner
         self.digest: int | None = None
 
+    @property
+    def count(self) -> int:
+        """The number of ids."""
+        return len(self.ids)
+
     def owned_by(self, owner: object) -> Block[Held]:
         """Return a copy of the block that belongs to ``owner``."""
         block = Block(self.ids.copy(), self.values.copy(), owner)
@@ -278,28 +283,25 @@ class IdMap(Generic[Held]):
         self.n -= len(numbers)
         self._hint = (0, 0)
 
-    def drop_first(self, count: int) -> list[Held]:
-        """Remove the lowest ids; return their values."""
-        values: list[Held] = []
-        while self._blocks and len(values) + len(self._blocks[0].ids) <= count:
-            values += self._blocks[0].values
+    def drop_first(self, count: int) -> None:
+        """Remove the lowest ids."""
+        left = count = min(count, self.n)
+        while left and self._blocks[0].count <= left:
+            left -= self._blocks[0].count
             del self._blocks[0], self._firsts[0]
-        rest = count - len(values)
-        if rest > 0 and self._blocks:
+        if left:
             block = self._own(0)
-            values += block.values[:rest]
-            del block.ids[:rest], block.values[:rest]
+            del block.ids[:left], block.values[:left]
             self._firsts[0] = block.ids[0]
-        self.n -= len(values)
+        self.n -= count
         self._hint = (0, 0)
-        return values
 
     def below(self, number: int) -> int:
         """Return how many ids are below ``number``."""
         at = bisect_left(self._firsts, number) - 1
         if at < 0:
             return 0
-        return sum([len(block.ids) for block in islice(self._blocks, at)]) + bisect_left(self._blocks[at].ids, number)
+        return sum([block.count for block in islice(self._blocks, at)]) + bisect_left(self._blocks[at].ids, number)
 
     def items(self, position: int, count: int) -> list[tuple[int, Held]]:
         """Return up to ``count`` ids with their values, starting at a position."""
@@ -316,8 +318,8 @@ class IdMap(Generic[Held]):
     def _block_at(self, position: int) -> tuple[int, int]:
         """Return the start position and the index of the block that holds a position."""
         start, at = self._hint if position >= self._hint[0] else (0, 0)
-        while at < len(self._blocks) and position >= start + len(self._blocks[at].ids):
-            start += len(self._blocks[at].ids)
+        while at < len(self._blocks) and position >= start + self._blocks[at].count:
+            start += self._blocks[at].count
             at += 1
         self._hint = (start, at)
         return self._hint

@@ -1,11 +1,12 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Hashes, lists, sets and sorted sets in packed copy-on-write blocks.
 
-A block is one allocation with a few dozen strings, each prefixed by a length byte. A small collection is one block. A
-large one is a sequence of blocks, plus an index from a member's hash to its position. A copy shares all of them, and a
-write to a shared block first copies that one block and the page that lists it.
+A block is one allocation with a few dozen strings, each prefixed by a length byte. A collection is a sequence of blocks,
+plus an index from a member's hash to its position if it is large. A copy shares all of them, and a write to a shared
+block first copies that one block and the page that lists it. A small table has its strings without any of this.
 
-This file has the blocks. Their sequence, tables (hashes and sets), sorted sets and lists are in the included .pxi files.
+This file has the blocks. Their sequence, the rows of tables, hashes and sets, sorted sets and lists are in the included
+.pxi files.
 
 Guarantees: the same results, order and digests as fallback.py. Python's garbage collector does not track any of it.
 """
@@ -15,6 +16,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
+from libc.math cimport INFINITY
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
 
@@ -165,14 +167,12 @@ cdef uint64_t held(const uint8_t *p, uint32_t size) noexcept:
 # -- blocks ------------------------------------------------------------------------------------------------------------
 
 cdef class Packed:
-    """The base of tables and lists: a sequence of blocks."""
+    """A sequence of blocks: the base of lists, and of the rows of a large table."""
     cdef Blocks blocks  # see packed_sequences.pxi
     cdef uint64_t heap
     cdef uint32_t n, first, count, room
-    cdef uint16_t parts  # of a table's index
-    cdef uint8_t pairs  # whether a row has two texts
     cdef public uint8_t encoding  # the encoding that Redis would use; 0 is the most compact one
-    cdef uint32_t total  # digest of a table with more than ROWS members, kept as it changes
+    cdef uint32_t total  # the digest, kept as the content changes
 
     def __dealloc__(self):
         # Not ``self.free``: a subclass overrides it and uses fields that are already destroyed.
@@ -193,9 +193,11 @@ cdef class Packed:
         """Free some blocks of a dropped collection; return whether more is left. Shared pages do not count."""
         return free_blocks(self, blocks)
 
+cdef inline uint32_t rounded(uint32_t size) noexcept:
+    return (size + 15) & ~15u if size <= 512 else (size + 127) & ~127u
+
 cdef inline uint32_t size_for(uint32_t used) noexcept:
-    used += sizeof(Block)
-    return (used + 15) & ~15u if used <= 512 else (used + 127) & ~127u
+    return rounded(used + sizeof(Block))
 
 cdef inline uint64_t block_bytes(Block *b) noexcept:
     return size_for(b.used) + (held(<uint8_t *>(b + 1), b.used) if b.longs else 0)
@@ -219,6 +221,13 @@ cdef void drop_block(Packed t, uint32_t i) noexcept:
     t.heap -= block_bytes(b)
     release_block(b)
 
+cdef inline void splice(uint8_t *p, uint32_t rest, uint8_t *old, uint32_t was, uint8_t *new, uint32_t size) noexcept:
+    """Replace the first ``was`` of ``rest`` bytes, and copy them to ``old``. There must be room for the new ones."""
+    memcpy(old, p, was)
+    if size != was:
+        memmove(p + size, p + was, rest - was)
+    memcpy(p, new, size)
+
 cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t was, uint8_t *new, uint32_t size) noexcept:
     """Replace the row at byte ``at`` of block ``i``; either row may be empty. Return ``was``, the old row's size.
 
@@ -226,7 +235,6 @@ cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t w
     """
     cdef Block **place = own_cell(t, i)
     cdef Block *b = place[0]
-    cdef uint8_t *p
     cdef uint32_t used = b.used + size - was, room = size_for(b.used), need = size_for(used), gained, lost
     if b.refs > 1:  # Copy on write.
         b.refs -= 1
@@ -237,11 +245,7 @@ cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t w
             refer(<uint8_t *>(b + 1), b.used, 1)
     if need > room:
         b = place[0] = <Block *>checked(PyMem_Realloc(b, need))
-    p = <uint8_t *>(b + 1) + at
-    memcpy(old, p, was)
-    if size != was:
-        memmove(p + size, p + was, b.used - at - was)
-    memcpy(p, new, size)
+    splice(<uint8_t *>(b + 1) + at, b.used - at, old, was, new, size)
     gained, lost = refer(new, size, 0), refer(old, was, 0)
     if gained or lost:
         b.longs += gained - lost
@@ -255,6 +259,7 @@ cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t w
     return was
 
 include "packed_sequences.pxi"
+include "packed_rows.pxi"
 include "packed_tables.pxi"
 include "packed_sorted_sets.pxi"
 include "packed_lists.pxi"

@@ -53,7 +53,7 @@ cdef Page *new_page(Packed t) noexcept:
 cdef void share(Packed t, Packed new) noexcept:
     """Give a new collection the blocks of this one."""
     cdef uint32_t i
-    new.blocks, new.heap, new.pairs, new.total, new.encoding = t.blocks, t.heap, t.pairs, t.total, t.encoding
+    new.blocks, new.heap, new.total, new.encoding = t.blocks, t.heap, t.total, t.encoding
     new.n, new.first, new.count, new.room = t.n, t.first, t.count, t.room
     if t.room:
         new.blocks.many = <Block **>checked(PyMem_Malloc(array_bytes(t.room)))

@@ -2,14 +2,9 @@
 
 cdef class SortedSet(Table):
     """Members with a score. The tree is there if and only if there are more than ROWS members."""
-    cdef Node *root
 
     def __cinit__(self):
-        self.pairs = 1
-
-    def __dealloc__(self):
-        drop_node(self, self.root)
-        self.root = NULL
+        self.flags = PAIRS
 
     def get(self, bytes key):
         """Return a member's score, or None."""
@@ -42,14 +37,6 @@ cdef class SortedSet(Table):
             remove_member(self, key)
         return taken
 
-    def free(self, uint32_t blocks):
-        """Free some blocks and nodes of a dropped set; return whether more is left."""
-        cdef uint32_t nodes = 0
-        while self.root != NULL and self.root.level and self.root.refs == 1 and self.root.n and nodes < blocks:
-            self.root.n -= 1
-            nodes += drop_node(self, item(self.root, self.root.n).child)
-        return free_blocks(self, blocks - min(nodes, blocks))
-
     def below(self, double score, bytes key=b"", bint equal=False):
         """Return how many members sort before (score, key); ``equal`` includes an equal member.
 
@@ -69,6 +56,17 @@ cdef class SortedSet(Table):
                 found += item(d, j).count
             d = item(d, i).child
 
+    @property
+    def lowest(self):
+        """The lowest score; None if there is no member."""
+        cdef uint32_t at
+        cdef double lowest = INFINITY
+        if self.n > ROWS:
+            return item(root_of(self)[0], 0).score
+        for at in range(self.n):
+            lowest = min(lowest, score_at(self, at))
+        return lowest if self.n else None
+
     def range(self, uint32_t first, uint32_t count):
         """Return (member, score) from a rank on, lowest first."""
         cdef uint8_t space[ROW]
@@ -83,14 +81,6 @@ cdef class SortedSet(Table):
         collect(self, order_of(self, <Node *>space), first, first + <int64_t>count, found, False)
         return found
 
-    def copy(self):
-        """Return an independent copy."""
-        cdef SortedSet new = Table.copy(self)
-        new.root = self.root
-        if new.root != NULL:
-            new.root.refs += 1
-        return new
-
 cdef enum:
     SAME = 0
     CHANGED = 1
@@ -102,10 +92,11 @@ cdef int put_score(SortedSet t, bytes key, double score) except -1:
     cdef uint32_t i
     if at >= 0 and score_at(t, at) == score:
         return SAME
-    if at >= 0 and t.root != NULL:
+    cdef bint has_tree = t.n > ROWS
+    if at >= 0 and has_tree:
         order_remove(t, at)
     put(t, at, key, PyBytes_FromStringAndSize(<char *>&score, 8))
-    if t.root != NULL:
+    if has_tree:
         order_insert(t, at if at >= 0 else t.n - 1)
     elif t.n > ROWS:
         for i in range(t.n):
@@ -115,14 +106,14 @@ cdef int put_score(SortedSet t, bytes key, double score) except -1:
 cdef int remove_scored(SortedSet t, uint32_t at) except -1:
     """Remove the member at a position."""
     cdef uint32_t last = t.n - 1
-    if t.root != NULL:
+    if t.n > ROWS:
         order_remove(t, at)
         if at != last:
             order_move(t, last, at)
     remove_at(t, at)
     if last == ROWS:
-        drop_node(t, t.root)
-        t.root = NULL
+        drop_node(<Large>t.data, root_of(t)[0])
+        root_of(t)[0] = NULL
     return 0
 
 cdef inline double score_at(Table t, uint32_t at) noexcept:
@@ -130,6 +121,9 @@ cdef inline double score_at(Table t, uint32_t at) noexcept:
     cdef double score
     memcpy(&score, p + width(p) + 1, 8)
     return score
+
+cdef inline Node **root_of(SortedSet t) noexcept:
+    return &(<Large>t.data).root
 
 cdef inline Item *item(Node *d, uint32_t i) noexcept:
     return <Item *>(<char *>(d + 1) + i * (sizeof(Item) if d.level else 12))
@@ -140,10 +134,10 @@ cdef inline size_t node_size(Node *d, uint32_t n) noexcept:
 cdef Node *new_node(SortedSet t, uint16_t level) noexcept:
     cdef Node *d = <Node *>checked(PyMem_Malloc(sizeof(Node)))
     d.refs, d.n, d.level = 1, 0, level
-    t.heap += sizeof(Node)
+    (<Large>t.data).heap += sizeof(Node)
     return d
 
-cdef uint32_t drop_node(SortedSet t, Node *d) noexcept:
+cdef uint32_t drop_node(Large t, Node *d) noexcept:
     """Release a node; return how many nodes that has freed."""
     cdef uint32_t freed = 0
     if d != NULL:
@@ -182,7 +176,7 @@ cdef void resize(SortedSet t, Node **place, uint32_t at, int by) noexcept:
         memmove(item(d, at), item(d, at - by), <char *>item(d, end) - <char *>item(d, at - by))
     if size < was:
         place[0] = <Node *>checked(PyMem_Realloc(d, size))
-    t.heap += size - was
+    (<Large>t.data).heap += size - was
 
 cdef uint32_t upto(Table t, Node *d, double score, const char *s, size_t n, int equal) noexcept:
     """Count the items before (score, s). ``equal`` 1 includes an equal item, and 2 all items with this score."""
@@ -251,17 +245,18 @@ cdef Node *insert_below(SortedSet t, Node **place, uint32_t at, double score, co
 cdef void order_insert(SortedSet t, uint32_t at) noexcept:
     cdef size_t n
     cdef const char *s = start(row(t, at), &n)
+    cdef Node **root = root_of(t)
     cdef Node *extra, *top
-    if t.root == NULL:
-        t.root = new_node(t, 0)
-    extra = insert_below(t, &t.root, at, score_at(t, at), s, n)
+    if root[0] == NULL:
+        root[0] = new_node(t, 0)
+    extra = insert_below(t, root, at, score_at(t, at), s, n)
     if extra != NULL:
-        top = new_node(t, t.root.level + 1)
+        top = new_node(t, root[0].level + 1)
         resize(t, &top, 0, 2)
-        item(top, 0).child, item(top, 1).child = t.root, extra
+        item(top, 0).child, item(top, 1).child = root[0], extra
         refresh(top, 0)
         refresh(top, 1)
-        t.root = top
+        root[0] = top
 
 cdef void remove_below(SortedSet t, Node **place, uint32_t at, double score, const char *s, size_t n) noexcept:
     cdef Node *d = own_node(place)
@@ -281,19 +276,20 @@ cdef void remove_below(SortedSet t, Node **place, uint32_t at, double score, con
             resize(t, left, m, child.n)
             memcpy(item(left[0], m), item(child, 0), <char *>item(child, child.n) - <char *>item(child, 0))
             refresh(d, i - 1)
-        t.heap -= node_size(child, child.n)
+        (<Large>t.data).heap -= node_size(child, child.n)
         PyMem_Free(child)
     resize(t, place, i, -1)
 
 cdef void order_remove(SortedSet t, uint32_t at) noexcept:
     cdef size_t n
     cdef const char *s = start(row(t, at), &n)
+    cdef Node **root = root_of(t)
     cdef Node *top
-    remove_below(t, &t.root, at, score_at(t, at), s, n)
-    while t.root.level and t.root.n == 1:
-        top = t.root
-        t.root = item(top, 0).child
-        t.heap -= node_size(top, 1)
+    remove_below(t, root, at, score_at(t, at), s, n)
+    while root[0].level and root[0].n == 1:
+        top = root[0]
+        root[0] = item(top, 0).child
+        (<Large>t.data).heap -= node_size(top, 1)
         PyMem_Free(top)
 
 cdef void order_move(SortedSet t, uint32_t at, uint32_t to) noexcept:
@@ -301,7 +297,7 @@ cdef void order_move(SortedSet t, uint32_t at, uint32_t to) noexcept:
     cdef size_t n
     cdef const char *s = start(row(t, at), &n)
     cdef double score = score_at(t, at)
-    cdef Node **place = &t.root
+    cdef Node **place = root_of(t)
     cdef Node *d
     cdef uint32_t i
     while True:
@@ -318,8 +314,8 @@ cdef Node *order_of(SortedSet t, Node *spare) noexcept:
     cdef uint32_t at, i
     cdef size_t n
     cdef const char *s
-    if t.root != NULL:
-        return t.root
+    if t.n > ROWS:
+        return root_of(t)[0]
     spare.n = spare.level = 0
     for at in range(t.n):
         s = start(row(t, at), &n)

@@ -1,11 +1,7 @@
 # Hashes and sets: tables of members, with a hash index when they are large. Included by packed.pyx.
 
-cdef class Table(Packed):
-    """Members in the order of their positions, each with a value if ``pairs``: a hash, or a set."""
-    cdef Index **index  # there if and only if there are more than BARE members; 1 or PARTS of them
-
-    def __dealloc__(self):
-        drop_index(self)
+cdef class Table(Rows):
+    """Members in the order of their positions, each with a value if PAIRS is set: a hash, or a set."""
 
     def remove(self, bytes key):
         """Remove a member; return whether it existed."""
@@ -39,29 +35,16 @@ cdef class Table(Packed):
             p += row_width(self, p)
         return found
 
-    def copy(self):
-        """Return an independent copy."""
-        cdef Table new = type(self).__new__(type(self))
-        cdef uint32_t i, count = self.parts
-        share(self, new)
-        if count:
-            new.index = <Index **>checked(PyMem_Malloc(count * 8))
-            memcpy(new.index, self.index, count * 8)
-            new.parts = count
-            for i in range(count):
-                new.index[i].refs += 1
-        return new
-
     def digest(self):
         """Return a checksum of members, values and positions."""
-        return self.total if self.n > ROWS else weight(self, 0, self.n)
+        return (<Large>self.data).total if self.n > ROWS else weight(self, 0, self.n)
 
 
 cdef class Hash(Table):
     """Fields with a value."""
 
     def __cinit__(self):
-        self.pairs = 1
+        self.flags = PAIRS
 
     def get(self, bytes key):
         """Return a field's value, or None."""
@@ -117,19 +100,9 @@ cdef class Set(Table):
             put(self, find(self, key), key, b"")
 
 
-cdef inline uint32_t row_width(Table t, uint8_t *p) noexcept:
-    cdef uint32_t n = width(p)
-    return n + width(p + n) if t.pairs else n
-
-cdef inline uint8_t *row(Table t, uint32_t at) noexcept:
-    cdef uint8_t *p = <uint8_t *>(block_at(t, at / ROWS) + 1)
-    for _ in range((at % ROWS) << t.pairs):
-        p += width(p)
-    return p
-
 cdef inline object taken_row(Table t, uint8_t *p):
     cdef double score
-    if not t.pairs:
+    if not t.flags & PAIRS:
         return taken(p)
     if isinstance(t, SortedSet):
         memcpy(&score, p + width(p) + 1, 8)
@@ -151,11 +124,16 @@ cdef uint32_t weight(Table t, uint32_t first, uint32_t end) noexcept:
         p = row(t, at)
         s = start(p, &n)
         h = crc_of(s, n) * KEY
-        if t.pairs:
+        if t.flags & PAIRS:
             s = start(p + width(p), &n)
             h += crc_of(s, n)
         total += h * (2 * at + 1)
     return total
+
+cdef inline void weigh(Table t, uint32_t at, int sign) noexcept:
+    """Add a row to the digest, or subtract it. Up to ROWS members, the digest is computed when it is needed."""
+    if t.n > ROWS:
+        (<Large>t.data).total += <uint32_t>sign * weight(t, at, at + 1)
 
 cdef int64_t find(Table t, bytes key) noexcept:
     """Return a member's position, or -1."""
@@ -166,7 +144,7 @@ cdef int64_t find(Table t, bytes key) noexcept:
     cdef uint32_t at, h
     cdef uint64_t i, found
     cdef Index *x
-    if t.index == NULL:
+    if t.n <= BARE:
         for at in range(t.n):
             p = row(t, at) if at % ROWS == 0 else p
             if p[0] == (n if n < LONG else LONG):
@@ -176,7 +154,7 @@ cdef int64_t find(Table t, bytes key) noexcept:
             p += row_width(t, p)
         return -1
     h = hash_of(s, n, SEED)
-    x = part(t, h)[0]
+    x = part(<Large>t.data, h)[0]
     i = h & x.mask
     while True:
         found = (<uint64_t *>(x + 1))[i]
@@ -196,28 +174,24 @@ cdef bint put(Table t, int64_t at, bytes key, bytes value) except -1:
     cdef uint8_t *p
     cdef uint32_t size, i
     if at >= 0:
-        p = row(t, at)
-        if t.pairs:
-            t.total -= weight(t, at, at + 1) if t.n > ROWS else 0
+        if t.flags & PAIRS:
+            weigh(t, at, -1)
+            p = row(t, at)
             p += width(p)
             size = write(new, value)
-            i = p - <uint8_t *>(block_at(t, at / ROWS) + 1)
-            refer(old, change(t, at / ROWS, i, old, width(p), new, size), -1)
-            t.total += weight(t, at, at + 1) if t.n > ROWS else 0
+            refer(old, replace(t, at, p - block_of(t, at), old, width(p), new, size), -1)
+            weigh(t, at, 1)
         return False
     size = write(new, key)
-    if t.pairs:
+    if t.flags & PAIRS:
         size += write(new + size, value)
-    i = t.n / ROWS
-    if t.n % ROWS == 0:
-        add_block(t, i)
-    change(t, i, block_at(t, i).used, old, 0, new, size)
-    t.n += 1
-    if t.n > ROWS:
-        t.total = weight(t, 0, t.n) if t.n == ROWS + 1 else t.total + weight(t, t.n - 1, t.n)
+    append_row(t, new, size)
+    if t.n == ROWS + 1:
+        (<Large>t.data).total = weight(t, 0, ROWS)
+    weigh(t, t.n - 1, 1)
     if t.n > BARE:
-        for i in range(0 if t.index == NULL else t.n - 1, t.n):
-            add_to_index(t, hash_at(t, i), i)
+        for i in range(0 if t.n == BARE + 1 else t.n - 1, t.n):
+            add_to_index(<Large>t.data, hash_at(t, i), i)
     return True
 
 cdef bint remove_member(Table t, bytes key) except -1:
@@ -233,41 +207,41 @@ cdef bint remove_member(Table t, bytes key) except -1:
 cdef uint32_t swap(Table t, uint32_t at, uint8_t *old, uint8_t *new, uint32_t size) noexcept:
     """Replace the row at a position; return the old row's size."""
     cdef uint8_t *p = row(t, at)
-    return change(t, at / ROWS, p - <uint8_t *>(block_at(t, at / ROWS) + 1), old, row_width(t, p), new, size)
+    return replace(t, at, p - block_of(t, at), old, row_width(t, p), new, size)
 
 cdef int remove_at(Table t, uint32_t at) except -1:
     cdef uint8_t old[ROW]
     cdef uint8_t moved[ROW]
     cdef uint32_t last = t.n - 1, size
-    if t.index != NULL:
-        move_in_index(t, hash_at(t, at), at, -1)
+    if t.n > BARE:
+        move_in_index(<Large>t.data, hash_at(t, at), at, -1)
         if at != last:
-            move_in_index(t, hash_at(t, last), last, at)
-    t.total -= weight(t, at, at + 1)  # ``total`` is unused up to ROWS members.
+            move_in_index(<Large>t.data, hash_at(t, last), last, at)
+    weigh(t, at, -1)
     if at == last or last < ROWS:  # A single block closes the gap; otherwise the last row fills it.
         size = swap(t, at, old, old, 0)
     else:
-        t.total -= weight(t, last, last + 1)
+        weigh(t, last, -1)
         size = swap(t, last, moved, old, 0)
         size = swap(t, at, old, moved, size)
-        t.total += weight(t, at, at + 1)
+        weigh(t, at, 1)
     refer(old, size, -1)
     t.n = last
-    if last % ROWS == 0:
-        drop_block(t, last / ROWS)
+    if last % ROWS == 0 and t.flags & IS_LARGE:
+        drop_block(<Large>t.data, last / ROWS)
     if last == BARE:
-        drop_index(t)
+        drop_index(<Large>t.data)
     return 0
 
 # -- the index of a table ----------------------------------------------------------------------------------------------
 
-cdef inline Index **part(Table t, uint32_t h) noexcept:
+cdef inline Index **part(Large t, uint32_t h) noexcept:
     return t.index + (h >> 24 if t.parts > 1 else 0)
 
 cdef inline size_t index_size(uint64_t mask) noexcept:
     return sizeof(Index) + (mask + 1) * 8
 
-cdef Index *new_index(Table t, uint64_t mask) noexcept:
+cdef Index *new_index(Large t, uint64_t mask) noexcept:
     cdef Index *x = <Index *>checked(PyMem_Calloc(1, index_size(mask)))
     x.refs = 1
     x.mask = mask
@@ -282,7 +256,7 @@ cdef Index *own_index(Index **place) noexcept:
         place[0].refs = 1
     return place[0]
 
-cdef void drop_index(Table t) noexcept:
+cdef void drop_index(Large t) noexcept:
     for i in range(t.parts):
         t.heap -= index_size(t.index[i].mask)
         t.index[i].refs -= 1
@@ -291,7 +265,7 @@ cdef void drop_index(Table t) noexcept:
     PyMem_Free(t.index)
     t.index, t.parts = NULL, 0
 
-cdef void add_to_index(Table t, uint32_t h, uint32_t at) noexcept:
+cdef void add_to_index(Large t, uint32_t h, uint32_t at) noexcept:
     cdef Index *x, *old
     cdef uint64_t i, j
     cdef uint64_t *cells
@@ -326,7 +300,7 @@ cdef void add_to_index(Table t, uint32_t h, uint32_t at) noexcept:
     cells[j] = <uint64_t>h << 32 | (at + 1)
     x.used += 1
 
-cdef void move_in_index(Table t, uint32_t h, uint32_t at, int64_t to) noexcept:
+cdef void move_in_index(Large t, uint32_t h, uint32_t at, int64_t to) noexcept:
     """Change a member's position in the index, or remove the member if ``to`` is negative."""
     cdef Index *x = own_index(part(t, h))
     cdef uint64_t *cells = <uint64_t *>(x + 1)

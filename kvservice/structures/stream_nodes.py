@@ -3,6 +3,9 @@
 ``MAXLEN ~`` trims whole nodes, so every cluster member must group the entries alike. A node accepts entries until its
 listpack would be too large or has too many entries. Deleted entries still count.
 
+A full node of short entries is compressed. A write decompresses it, and it stays so until another node is written to.
+The oldest node stays so for good, because trimming changes it again and again.
+
 Guarantees: the nodes equal those of Redis 7.2 for the same commands and settings.
 Leaves to the caller: passing ascending ids, and packing fields and values.
 Reference: redis/src/t_stream.c, streamAppendItem; redis/src/listpack.c, lpEncodeGetType.
@@ -18,6 +21,7 @@ from typing import Any, Final, NamedTuple, cast
 import google_crc32c
 
 from kvservice.structures.id_map import Block, DigestedIdMap
+from kvservice.structures.node_compression import compressed, decompressed
 from persistence.compiled import load
 
 SEQUENCE_BITS: Final = 64
@@ -27,6 +31,15 @@ NODE_ENTRIES_MAX: Final = 100
 NODE_BYTES_MAX: Final = 4096
 """The defaults of Redis; 0 means no limit."""
 LISTPACK_BYTES_MAX: Final = 1 << 30
+
+ENTRY_BYTES: Final = 110
+"""What an entry costs beyond its body, unless it is compressed."""
+COMPRESSED_BYTES: Final = 330
+"""What a compressed node costs beyond its content."""
+COMPRESSED_FROM: Final = 1.5
+"""A node is compressed if it costs this many times as much as its listpack."""
+UNCOMPRESSED_BYTES_MAX: Final = 128 * 1024
+"""A node that costs more is never compressed, because reading one entry would take too long."""
 
 EMPTY_NODE_BYTES: Final = 13
 """The size of a listpack with only the two counts and the terminator of the fields."""
@@ -66,6 +79,11 @@ class Node(Block[bytes]):
         """The node's metadata."""
         return Kept(self.first_id, self.fields, self.last_id, self.had, self.size)
 
+    @property
+    def cost(self) -> int:
+        """Memory in bytes."""
+        return ENTRY_BYTES * len(self.ids) + sum(map(len, self.values))
+
     def owned_by(self, owner: object) -> Node:
         """Return a copy of the node that belongs to ``owner``."""
         node = Node(self.ids.copy(), self.values.copy(), self.kept)
@@ -84,20 +102,79 @@ class Node(Block[bytes]):
         return size + texts_bytes < (bytes_max or LISTPACK_BYTES_MAX) and (not entries_max or had < entries_max)
 
 
+class CompressedNode(Node):
+    """A node that has no owner, and so is copied before it changes."""
+
+    __slots__ = ("_content", "_count")
+
+    def __init__(self, node: Node) -> None:
+        self._content, self._count = compressed(node.ids, node.values), node.count
+        self.first_id, self.fields, self.last_id, self.had, self.size = node.kept
+        self.owner = None
+        self.digest = node.content_digest() if node.digest is None else node.digest
+
+    @property
+    def ids(self) -> list[int]:  # type: ignore[override]
+        """The ids, which the caller must not change."""
+        return decompressed(self._content)[0]
+
+    @property
+    def values(self) -> list[bytes]:  # type: ignore[override]
+        """The bodies, which the caller must not change."""
+        return decompressed(self._content)[1]
+
+    @property
+    def count(self) -> int:
+        """The number of entries."""
+        return self._count
+
+    @property
+    def cost(self) -> int:
+        """Memory in bytes."""
+        return COMPRESSED_BYTES + len(self._content)
+
+
 class Entries(DigestedIdMap[bytes]):
     """The entries of one stream, each with its packed fields and values."""
 
-    __slots__ = ()
+    __slots__ = ("_opened_id", "heap")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.heap = 0
+        """Memory in bytes."""
+        self._opened_id = 0
+        """The last id of the node that was decompressed last, other than the oldest."""
+
+    def copy(self) -> Entries:
+        """Return a copy."""
+        new = super().copy()
+        new.heap, new._opened_id = self.heap, self._opened_id
+        return new
 
     def _own_with_digest(self, at: int) -> Block[bytes]:
-        """Return a node without its digest, which is no sum over its entries."""
-        if self._blocks[at].digest is not None:
+        """Return a node that is not compressed. It has no digest, which is no sum over its entries."""
+        stored = self._blocks[at]
+        if stored.digest is not None:
             self._count_unsummed()
-        node = super()._own_with_digest(at)
+        if type(stored) is CompressedNode and at:
+            self._compress(bisect_right(self._firsts, self._opened_id) - 1)
+            self._opened_id = stored.last_id
+        node = cast("Node", super()._own_with_digest(at))
+        if type(stored) is CompressedNode:
+            self.heap += node.cost - stored.cost
         node.digest = None
         return node
 
     _own = _own_with_digest
+
+    def _compress(self, at: int) -> None:
+        """Compress a node if that saves memory. The oldest and the newest are left as they are."""
+        if not 0 < at < len(self._blocks) - 1 or type(node := self._blocks[at]) is not Node:
+            return
+        if COMPRESSED_FROM * node.size < (cost := node.cost) <= UNCOMPRESSED_BYTES_MAX:
+            smaller = self._blocks[at] = CompressedNode(node)
+            self.heap += smaller.cost - cost
 
     def add(self, entry_id: int, texts: Sequence[bytes], body: bytes, entries_max: int, bytes_max: int) -> None:
         """Append an entry. Hot path."""
@@ -115,12 +192,17 @@ class Entries(DigestedIdMap[bytes]):
         node.had += 1
         node.size += entry_bytes(node.first_id, node.fields, entry_id, texts)
         self.n += 1
+        self.heap += ENTRY_BYTES + len(body)
 
     def begin(self, node: Node, entry_id: int) -> None:
         """Append a node whose first entry has, or will have, the id ``entry_id``."""
         node.owner = self._owner
+        if self._blocks and (fields := self.nodes()[-1].fields) == node.fields:
+            node.fields = fields  # Equal lists share their memory.
         self._insert(len(self._blocks), node, entry_id)
         self.n += len(node.ids)
+        self.heap += node.cost
+        self._compress(len(self._blocks) - 2)
 
     def append(self, entry_id: int, body: bytes) -> None:
         """Load an entry into the last node, whose metadata already counts it. Create a node if there is none."""
@@ -130,6 +212,25 @@ class Entries(DigestedIdMap[bytes]):
         node.ids.append(entry_id)
         node.values.append(body)
         self.n += 1
+        self.heap += ENTRY_BYTES + len(body)
+
+    def pop(self, number: int) -> bytes | None:
+        """Remove an entry; return its body, or None if it was absent."""
+        body = super().pop(number)
+        if body is not None:
+            self.heap -= ENTRY_BYTES + len(body)
+        return body
+
+    def drop_first(self, count: int) -> None:
+        """Remove the oldest entries."""
+        left = count
+        for node in self.nodes():
+            if node.count > left:
+                self.heap -= ENTRY_BYTES * left + (sum(map(len, node.values[:left])) if left else 0)
+                break
+            left -= node.count
+            self.heap -= node.cost
+        super().drop_first(count)
 
     def nodes(self) -> Sequence[Node]:
         """Return all nodes. The caller must not change them."""

@@ -6,8 +6,7 @@ As for every collection, ``items`` serializes the stream into pieces and ``exten
 piece says what it holds. The first piece describes the stream itself, so ``len`` is never 0 and the key of a stream
 without entries is not deleted.
 
-Guarantees: a copy shares its blocks, groups and consumers until they change,
- and is independent of the original.
+Guarantees: a copy shares its blocks, groups and consumers until they change, and is independent of the original.
 Leaves to the caller: passing ascending ids to ``add``, and the semantics of commands.
 """
 
@@ -24,6 +23,7 @@ import msgspec
 from kvservice.structures.id_map import ALL, DigestedIdMap, IdMap
 from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
 from kvservice.structures.name_map import NameMap
+from kvservice.structures.node_compression import ID_BYTES as ID_BYTES
 from kvservice.structures.stream_nodes import (
     NODE_BYTES_MAX,
     NODE_ENTRIES_MAX,
@@ -35,14 +35,11 @@ from kvservice.structures.stream_nodes import SEQUENCE_BITS as SEQUENCE_BITS
 from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
 from persistence.compiled import load
 
-ID_BYTES: Final = 16
 ID_BITS: Final = 128
 ID_MAX: Final = (1 << ID_BITS) - 1
 
 EMPTY_BYTES: Final = 900
 """What an empty stream costs."""
-ENTRY_BYTES: Final = 110
-"""The overhead of an entry."""
 GROUP_BYTES: Final = 900
 CONSUMER_BYTES: Final = 500
 DELIVERY_BYTES: Final = 260
@@ -192,7 +189,7 @@ class Stream:
         self.idempotence: Idempotence | None = None
         """None until the stream is configured for idempotent XADD, or gets one."""
         self.heap = EMPTY_BYTES
-        """The cost without ``idempotence``."""
+        """The cost without ``entries`` and ``idempotence``."""
         self.encoding = 0
 
     def __len__(self) -> int:
@@ -205,7 +202,7 @@ class Stream:
     @property
     def cost(self) -> int:
         """Estimated memory in bytes, updated on every change."""
-        return self.heap if self.idempotence is None else self.heap + self.idempotence.heap
+        return self.heap + self.entries.heap + (0 if self.idempotence is None else self.idempotence.heap)
 
     def __sizeof__(self) -> int:
         return self.cost
@@ -220,11 +217,9 @@ class Stream:
         bytes_max: int = NODE_BYTES_MAX,
     ) -> None:
         """Append an entry with a new highest id. The last two arguments limit the size of a node. Hot path."""
-        body = body_of(texts)
-        self.entries.add(entry_id, texts, body, entries_max, bytes_max)
+        self.entries.add(entry_id, texts, body_of(texts), entries_max, bytes_max)
         self.last_id = entry_id
         self.added += 1
-        self.heap += ENTRY_BYTES + len(body)
 
     def remove(self, entry_id: int) -> bool:
         """Delete an entry; return whether it existed."""
@@ -235,21 +230,15 @@ class Stream:
 
     def drop(self, entry_id: int) -> bool:
         """Remove an entry as trimming does, which leaves ``deleted_id`` as it is; return whether it existed."""
-        body = self.entries.pop(entry_id)
-        if body is None:
-            return False
-        self.heap -= ENTRY_BYTES + len(body)
-        return True
+        return self.entries.pop(entry_id) is not None
 
     def load_node(self, node: Node) -> None:
         """Append a node with its entries."""
         self.entries.begin(node, node.ids[0])
-        self.heap += ENTRY_BYTES * len(node.ids) + sum(map(len, node.values))
 
     def drop_first(self, count: int) -> None:
         """Remove the oldest entries, as trimming does."""
-        bodies = self.entries.drop_first(count)
-        self.heap -= ENTRY_BYTES * len(bodies) + sum(map(len, bodies))
+        self.entries.drop_first(count)
 
     def between(self, first: int, last: int, count: int = ALL) -> list[tuple[int, list[bytes]]]:
         """Return up to ``count`` entries from one id to another, both included, oldest first."""
@@ -397,9 +386,7 @@ class Stream:
         for item in items:
             kind, rest = item[:1], item[1:]
             if kind == _ENTRY:
-                body = rest[ID_BYTES:]
-                self.entries.append(int.from_bytes(rest[:ID_BYTES], "big"), body)
-                self.heap += ENTRY_BYTES + len(body)
+                self.entries.append(int.from_bytes(rest[:ID_BYTES], "big"), rest[ID_BYTES:])
             elif kind == _NODE:
                 entry_id, body, kept = _node_of(rest)
                 self.load_node(Node([entry_id], [body], kept))

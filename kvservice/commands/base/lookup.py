@@ -6,14 +6,19 @@ Leaves to the caller: overwriting, but never resizing, the buffer that ``writabl
 
 from __future__ import annotations
 
-from typing import cast
+from typing import Final, TypeAlias, cast
 
 from kvservice.errors import WrongType
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.sparse_string import SparseString
+from kvservice.keyspace.paged_string import PAGED_FROM, PagedString, RawString, raw_string
 from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, cost_of, text_of
 from kvservice.state_machine.context import Context
 from replication.feature_level import LEVEL_3
+
+BYTES_PER_ELEMENT: Final = 2048
+"""Reading this much of a string takes about as long as processing one element of a collection."""
+
+Text: TypeAlias = bytes | RawString
 
 
 def read_string(ctx: Context, key: bytes) -> StringValue | None:
@@ -36,13 +41,28 @@ def current_string(ctx: Context, key: bytes) -> StringValue | None:
     return cast("StringValue | None", value)
 
 
-def raw_of(value: Value | None) -> bytes | bytearray:
+def raw_of(value: Value | None) -> Text:
     """Return the bytes of a string without copying them; a missing key counts as empty. Other types stay as is."""
     if value is None:
         return b""
-    if type(value) is SparseString:
-        return bytes(value)
     return b"%d" % value if type(value) is int else value  # type: ignore[return-value]
+
+
+def number_text_of(value: StringValue | None) -> bytes:
+    """Return the text of a number; a missing key counts as 0. A long string is cut, and is still too long for one."""
+    return b"0" if value is None else bytes(raw_of(value)[:PAGED_FROM])
+
+
+def expect_bytes(ctx: Context, size: int) -> None:
+    """Announce how many bytes of strings a command will read, as ``Context.expect`` does for elements."""
+    ctx.expect(size // BYTES_PER_ELEMENT)
+
+
+def whole_text(ctx: Context, value: Value) -> bytes:
+    """Return a string as GET replies with it. The command must not have changed anything yet."""
+    if type(value) is PagedString:
+        expect_bytes(ctx, len(value))
+    return text_of(value)
 
 
 class SharedTexts:
@@ -53,34 +73,34 @@ class SharedTexts:
 
     def of(self, key: bytes, value: Value | None) -> bytes | None:
         """Return a key's value as GET replies with it; None if it is not a string."""
-        if type(value) is bytearray or type(value) is SparseString:
+        if type(value) is bytearray or type(value) is PagedString:
             if key not in self._copies:
                 self._copies[key] = bytes(value)
             return self._copies[key]
         return text_of(value) if value is not None and type(value) in STRING_TYPES else None
 
 
-def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int, changes: int = 1) -> bytearray:
+def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int, changes: int = 1) -> RawString:
     """Return the string at ``key`` as a stored buffer of at least ``bytes_min`` bytes, padded with zero bytes.
 
     ``value`` is what the key holds now. The key keeps its expiry time, and the string's encoding becomes raw.
     """
-    if type(value) is bytearray:
-        value = cast(bytearray, db.changing(key, changes))
-        missing = bytes_min - len(value)
-        if missing > 0:
-            before = cost_of(value)
-            value.extend(bytes(missing))
-            db.resized(before, cost_of(value))
-        return value
-    text = b"" if value is None else text_of(value)
-    buffer = bytearray(max(bytes_min, len(text)))
-    buffer[: len(text)] = text
+    if type(value) is PagedString or (type(value) is bytearray and bytes_min < PAGED_FROM):
+        buffer = cast("RawString", db.changing(key, changes))
+        if bytes_min > len(buffer):
+            before = cost_of(buffer)
+            if isinstance(buffer, PagedString):
+                buffer.pad(bytes_min)
+            else:
+                buffer.extend(bytes(bytes_min - len(buffer)))
+            db.resized(before, cost_of(buffer))
+        return buffer
+    buffer = raw_string(b"" if value is None else text_of(value), bytes_min)
     db.put(key, buffer, changes)
     return buffer
 
 
-def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min: int) -> bytearray:
+def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min: int) -> RawString:
     """Do what ``writable`` does for a command that may leave every bit as it is, which breaks no WATCH.
 
     No change is counted. A caller that changes a bit calls ``count_changes`` and ``signal_modified``.
@@ -90,9 +110,9 @@ def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min
         return writable(db, key, value, bytes_min, changes=0)
     if db.notifications is not None:
         db.notifications.changing(db, key)
-    if type(value) is bytearray:
-        return cast(bytearray, db.opened(key))
-    buffer = bytearray(text_of(value))
+    if type(value) is bytearray or type(value) is PagedString:
+        return cast("RawString", db.opened(key))
+    buffer = raw_string(text_of(value))
     db.exchange(key, buffer)
     db.resized(cost_of(value), cost_of(buffer))
     return buffer

@@ -14,8 +14,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar, cast
 
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import paced, pause
-from kvservice.keyspace.values import STRING_TYPES, Value
+from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, Value
 from kvservice.protocol.long_reply import Freed, LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
@@ -24,6 +25,8 @@ from kvservice.structures import Collection, List, Members
 
 LONG_FROM: Final = 2000
 """A collection with this many elements is read in slices: reading it at once takes 1 to 5 ms."""
+LONG_STRING_BYTES: Final = 1024 * 1024
+"""So is a paged string of this size."""
 FREED_BLOCKS: Final = 1000
 """Blocks of a copy that are freed in one step: 0.2 ms."""
 PIECE: Final = 250
@@ -40,6 +43,8 @@ Steps = Generator[None, None, Result]
 
 def is_long(value: Value | None) -> bool:
     """Return whether a value takes long to read."""
+    if type(value) is PagedString:
+        return len(value) >= LONG_STRING_BYTES
     return value is not None and type(value) not in STRING_TYPES and len(cast("Collection", value)) >= LONG_FROM
 
 
@@ -149,8 +154,8 @@ def empty(elements: list[Any]) -> None:
 
 
 def with_copy(value: Value, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
-    """Copy a collection now, and return the steps that read the copy and then free it."""
-    if type(value) in STRING_TYPES:
+    """Copy a large value now, and return the steps that read the copy and then free it."""
+    if type(value) not in FREED_IN_PARTS:
         return read(value)
     return _with_own(cast("Collection", value).copy(), read)
 

@@ -25,24 +25,27 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, intege
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import extending
-from kvservice.commands.base.lookup import raw_of
+from kvservice.commands.base.lookup import expect_bytes, raw_of
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.errors import BusyKey, RequestError
 from kvservice.keyspace.access import LFU_START
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import GENERIC
+from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
+from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
+from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
 from kvservice.rdb.streams import TYPES as STREAMS
-from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_string, length_at, string_at
+from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_in_pieces, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, version_for
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_3, LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 
 FOOTER_BYTES: Final = 10
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
@@ -62,10 +65,16 @@ def dumped(value: Value, limits: EncodingLimits) -> bytes:
 
 def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
     """Build the payload of a value in steps."""
-    if type(value) in STRING_TYPES:
-        return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
     payload = Payload()
-    for piece in body_pieces(cast("Collection", value), limits):
+    # A string that one command could have set is compressed as a whole, which gives the same bytes as in Redis.
+    if isinstance(value, PagedString) and len(value) > CLUSTER_VALUE_BYTES_MAX:
+        payload.add(bytes((STRING,)))
+        pieces = encoded_in_pieces(value.pieces, len(value))
+    elif type(value) in STRING_TYPES:
+        return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
+    else:
+        pieces = body_pieces(cast("Collection", value), limits)
+    for piece in pieces:
         payload.add(piece)
         yield
     return payload.close()
@@ -121,7 +130,10 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
     try:
         rdb_type = own_type(byte_at(body, 0), version)
         if rdb_type == STRING:
-            return compact(string_at(body, 1)[0])
+            text = string_at(body, 1)[0]
+            if level < LEVEL_4 or len(text) <= CLUSTER_VALUE_BYTES_MAX:
+                return compact(text)
+            return PagedString(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
         if rdb_type in LACKING_TYPES and _is_newer(version):
             raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
         return collection_of(body if rdb_type == body[0] else bytes((rdb_type,)) + body[1:], limits, level)
@@ -149,7 +161,7 @@ def _length_unpacked(args: Args) -> int:
 
 
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
-    """Start DUMP as a read in steps if the value is a large collection."""
+    """Start DUMP as a read in steps if the value is large."""
     value = ctx.db.get(args[1])
     if value is None or not is_long(value):
         return None
@@ -168,7 +180,10 @@ def dump(ctx: Context, args: Args) -> Reply:
     if value is None:
         ctx.missed(args[1])
         return None
-    ctx.expect(len(cast("Collection", value)) if is_long(value) else 0)
+    if isinstance(value, PagedString):
+        expect_bytes(ctx, len(value))
+    elif is_long(value):
+        ctx.expect(len(cast("Collection", value)))
     ctx.hits += 1
     return dumped(value, ctx.thresholds)
 

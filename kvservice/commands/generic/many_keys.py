@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures.untracked import untracked
+
+
+def _frozen(value: Value) -> Value:
+    """Return a value, or a copy if it is a string that can change in place."""
+    return value.copy() if isinstance(value, (bytearray, PagedString)) else value
 
 
 class ManyKeys:
@@ -36,9 +42,7 @@ class ManyKeys:
         self._kept.add(slot)
         expiries = self._expires[slot]
         self._expires[slot] = expiries and expiries.copy()
-        self._values[slot] = untracked(
-            {key: bytes(value) if type(value) is bytearray else value for key, value in self._values[slot].items()}
-        )
+        self._values[slot] = untracked({key: _frozen(value) for key, value in self._values[slot].items()})
 
     def step(self, budget_keys: int) -> bool:
         """Look up the next keys."""

@@ -38,6 +38,7 @@ from kvservice.commands.hyperloglog.registers import (
 )
 from kvservice.errors import DamagedValue, RequestError, WrongType
 from kvservice.keyspace.events import FEED_ONLY, STRING
+from kvservice.keyspace.paged_string import PAGED_FROM, PagedString, raw_string
 from kvservice.keyspace.values import StringValue
 from kvservice.protocol.reply import OK, Reply, Status
 from kvservice.protocol.table import Args
@@ -54,10 +55,10 @@ command = CommandGroup("hyperloglog")
 def _checked(value: StringValue) -> Text:
     """Return a string if its header and length are those of a HyperLogLog. Raise WrongType."""
     text = raw_of(value)
-    if len(text) >= HEAD_BYTES and text.startswith(MAGIC):
+    if len(text) >= HEAD_BYTES and text[: len(MAGIC)] == MAGIC:
         encoding = text[ENCODING_AT]
         if encoding == SPARSE or (encoding == DENSE and len(text) == DENSE_BYTES):
-            return text
+            return bytes(text) if isinstance(text, PagedString) else text
     raise WrongType("Key is not a valid HyperLogLog string value.")
 
 
@@ -85,7 +86,8 @@ def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
 def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
     """Store a HyperLogLog whose registers have changed; the key keeps its TTL."""
     text[OUT_OF_DATE_AT] |= OUT_OF_DATE
-    ctx.db.put(key, text, changes)
+    # Only a forged one can be that long.
+    ctx.db.put(key, text if len(text) < PAGED_FROM else raw_string(text), changes)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"pfadd", key)
 

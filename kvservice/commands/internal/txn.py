@@ -112,7 +112,7 @@ def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
     value = context.db.get(key)
     if word in (PRESENT, ABSENT):
         return (value is None) == (word == ABSENT)
-    stored = bytes(raw_of(value)) if type(value) in STRING_TYPES else None
+    stored = bytes(raw_of(value)[: len(text) + 1]) if type(value) in STRING_TYPES else None
     return word == OTHER if stored is None else OPERATORS[word](stored, text)
 
 

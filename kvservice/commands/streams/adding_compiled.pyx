@@ -14,7 +14,7 @@ from libc.stdint cimport uint64_t
 
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.structures import Stream
-from kvservice.structures.streams import ENTRY_BYTES
+from kvservice.structures.stream_nodes import ENTRY_BYTES
 
 cdef object _xadd
 cdef object _tables = None, _settings = None
@@ -80,15 +80,16 @@ def xadd(ctx, args):
     node = blocks[len(blocks) - 1]
     had, node_bytes = node.had, node.size
     entries_max, bytes_max = limits.stream_node_max_entries, limits.stream_node_max_bytes
-    if node.owner is not entries._owner or node.digest is not None:
-        node = entries._own(len(blocks) - 1)
     # If the node has had more entries, its own method computes its length.
     if had >= min(entries_max, 128) or node_bytes + size >= bytes_max:
         return _xadd(ctx, args)
     excess = <long long>entries.n + 1 - length_max if length_max >= 0 else 0
     # ``~`` removes only whole nodes, which is due once in a node's worth of entries.
-    if is_approximate and excess >= <long long>len(blocks[0].ids):
+    if is_approximate and excess > 0 and excess >= <long long>blocks[0].count:
         return _xadd(ctx, args)
+    cost = entries.heap
+    if node.owner is not entries._owner or node.digest is not None:
+        node = entries._own(len(blocks) - 1)
     entry.milliseconds, entry.sequence = ctx.clock.now_ms, 0
     if entry.milliseconds <= last.milliseconds:
         entry.milliseconds, entry.sequence = last.milliseconds, last.sequence + 1
@@ -101,9 +102,8 @@ def xadd(ctx, args):
     node.last_id = stream.last_id = entry_id
     entries.n += 1
     stream.added += 1
-    cost = stream.heap
-    stream.heap = cost + _entry_bytes + PyBytes_GET_SIZE(body)
+    entries.heap += _entry_bytes + PyBytes_GET_SIZE(body)
     if excess > 0 and not is_approximate:
         stream.drop_first(excess)
-    changed_in_place(db, args[1], stream.heap - cost, 1)
+    changed_in_place(db, args[1], entries.heap - cost, 1)
     return shown(entry)

@@ -236,7 +236,7 @@ def _in_whole_nodes(stream: Stream, options: Options, limit: int) -> int:
     excess = len(stream.entries) - (options.length_max or 0)
     count = 0
     for node in stream.entries.nodes():
-        more = count + len(node.ids)
+        more = count + node.count
         stays = more > excess if lowest_id is None else node.last_id >= lowest_id
         if stays or (limit and more > limit):
             break

@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple, cast
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
-from kvservice.commands.base.lookup import current_string, raw_of, read_string, writable_bits
+from kvservice.commands.base.lookup import Text, current_string, raw_of, read_string, writable_bits
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import FEED_ONLY, STRING
+from kvservice.keyspace.paged_string import PAGED_FROM, RawString
 from kvservice.keyspace.values import INT64_MAX, compact
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
@@ -96,14 +97,14 @@ def operations_of(args: Args, position: int = 2) -> list[Operation]:
     return operations
 
 
-def field_at(raw: bytes | bytearray, offset: int, width: Width) -> int:
+def field_at(raw: Text, offset: int, width: Width) -> int:
     """Return the integer that starts at bit ``offset``; bits after the end are 0."""
     first, stop = offset >> 3, (offset + width.bits + 7) >> 3
     covered = int.from_bytes(raw[first:stop].ljust(stop - first, b"\x00"), "big")
     return width.wrapped(covered >> (stop * 8 - offset - width.bits))
 
 
-def set_field(buffer: bytearray, offset: int, width: Width, number: int) -> None:
+def set_field(buffer: RawString, offset: int, width: Width, number: int) -> None:
     """Overwrite the integer that starts at bit ``offset`` and lies within the buffer."""
     first, stop = offset >> 3, (offset + width.bits + 7) >> 3
     shift = stop * 8 - offset - width.bits
@@ -136,7 +137,7 @@ def set_operand(operation: Operation) -> int:
     return number + UINT64_MAX + 1 if width.bits < 64 and width.highest - number > INT64_MAX else number
 
 
-def change(buffer: bytearray, operation: Operation) -> tuple[int | None, bool]:
+def change(buffer: RawString, operation: Operation) -> tuple[int | None, bool]:
     """Run a GET, SET or INCRBY; return its reply, and whether the integer has changed."""
     old = field_at(buffer, operation.offset, operation.width)
     if operation.word == b"GET":
@@ -230,11 +231,14 @@ def compiled_of(args: Args) -> Any:
 
 def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
     """Do what ``bitfield`` does."""
-    if not operations.bits_min:
-        return cast("Reply", operations.run(raw_of(read_string(ctx, key)), None, False)[0])
-    value, bytes_min = current_string(ctx, key), (operations.bits_min + 7) >> 3
+    bytes_min = (operations.bits_min + 7) >> 3
+    value = current_string(ctx, key) if bytes_min else read_string(ctx, key)
+    if max(bytes_min, len(raw_of(value))) >= PAGED_FROM:
+        ctx.expect(operations.count)
+    if not bytes_min:
+        return cast("Reply", operations.run(raw_of(value), False)[0])
     is_longer = bytes_min > len(raw_of(value))
-    replies, stored = operations.run(b"", writable_bits(ctx, key, value, bytes_min), is_longer)
+    replies, stored = operations.run(writable_bits(ctx, key, value, bytes_min), is_longer)
     _changed(ctx, key, stored, is_longer)
     return cast("Reply", replies)
 

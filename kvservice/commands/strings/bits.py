@@ -1,24 +1,28 @@
 """Bit commands: strings as arrays of bits, the first bit being the highest of the first byte.
 
 Guarantees: the work on a long string is done by C code of the interpreter (integers, ``translate``, ``lstrip``), not by
-a loop over its bits or bytes.
+a loop over its bits or bytes. It pauses between pieces of the string.
 Reference: the Redis command pages of the bitmap group. BITFIELD is in ``bitfield``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import reduce
+from operator import and_, or_, xor
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer, level_of_words
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
-from kvservice.commands.base.lookup import current_string, raw_of, read_string, writable_bits
+from kvservice.commands.base.lookup import Text, current_string, expect_bytes, raw_of, read_string, writable_bits
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
+from kvservice.keyspace.paged_string import PAGED_FROM, PagedString
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, SizeOf
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 from replication.feature_level import LEVEL_3
@@ -32,10 +36,9 @@ COMBINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 """The most that BITOP reads, counting each string as often as it is named: half a second on a busy machine."""
 BAD_BIT: Final = "bit is not an integer or out of range"
 PIECE_BYTES: Final = 64 * 1024
-"""BITPOS and BITOP take this much at a time: an early hit costs little, and 16 MiB are combined in half the time."""
+"""BITCOUNT, BITPOS and BITOP take this much at a time, which stays in the processor's cache."""
 ZEROS: Final = bytes(PIECE_BYTES)
 ONES: Final = b"\xff" * PIECE_BYTES
-INVERTED: Final = bytes(255 - byte for byte in range(256))
 _OF_READ: Final = "O(N) where N is the number of bytes looked at"
 
 command = CommandGroup("bitmap")
@@ -124,12 +127,17 @@ def bitcount(ctx: Context, args: Args) -> Reply:
     start, stop = bit_range(first, last, len(raw), by_bits)
     if stop <= start:
         return 0
-    head, tail = start & 7, -stop & 7
-    covered = raw[start >> 3 : (stop + 7) >> 3]
-    outside = (covered[0] >> (8 - head)).bit_count() + (covered[-1] & ((1 << tail) - 1)).bit_count()
+    head, tail, first_byte, end = start & 7, -stop & 7, start >> 3, (stop + 7) >> 3
+    expect_bytes(ctx, end - first_byte)
+    outside = (raw[first_byte] >> (8 - head)).bit_count() + (raw[end - 1] & ((1 << tail) - 1)).bit_count()
+    positions = paced(range(first_byte, end, PIECE_BYTES))
+    return sum([_count_ones(raw[position : min(position + PIECE_BYTES, end)]) for position in positions]) - outside
+
+
+def _count_ones(piece: bytes | bytearray) -> int:
     if bits_compiled is not None:
-        return cast(int, bits_compiled.count_ones(covered)) - outside
-    return int.from_bytes(covered, "little").bit_count() - outside
+        return cast(int, bits_compiled.count_ones(piece))
+    return int.from_bytes(piece, "little").bit_count()
 
 
 def blot_out(piece: bytearray, index: int, mask: int, bit: int) -> None:
@@ -137,11 +145,11 @@ def blot_out(piece: bytearray, index: int, mask: int, bit: int) -> None:
     piece[index] = piece[index] & ~mask & 255 if bit else piece[index] | mask
 
 
-def first_bit(raw: bytes | bytearray, bit: int, start: int, stop: int) -> int:
+def first_bit(raw: Text, bit: int, start: int, stop: int) -> int:
     """Return the position of the first ``bit`` in the bits ``start`` to ``stop - 1``, or -1."""
     boring = ZEROS if bit else ONES
     first_byte, last_byte = start >> 3, (stop - 1) >> 3
-    for position in range(first_byte, last_byte + 1, PIECE_BYTES):
+    for position in paced(range(first_byte, last_byte + 1, PIECE_BYTES)):
         piece = raw[position : min(position + PIECE_BYTES, last_byte + 1)]
         if piece == boring:
             continue
@@ -179,6 +187,7 @@ def bitpos(ctx: Context, args: Args) -> Reply:
     start, stop = bit_range(first, last, len(raw), by_bits)
     if stop <= start:
         return -1
+    expect_bytes(ctx, (stop - start) >> 3)
     position = first_bit(raw, bit, start, stop)
     # A string without an explicit end is followed by zeros without end.
     return stop if position < 0 and not bit and count < 5 else position
@@ -193,10 +202,15 @@ def check_bitop(args: Args, length_of: Callable[[bytes], int], _bytes_max: int) 
             raise RequestError(f"BITOP of strings of more than {COMBINED_BYTES_MAX} bytes together")
 
 
+def _size_of_result(args: Args, size_of: SizeOf) -> dict[bytes, int]:
+    return {args[2]: max(map(size_of, set(args[3:])))}
+
+
 @command(
     "bitop operation<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey:0 key:1+", "write denyoom",
     keys="OW update, RO access", since="2.6.0", level=1, find_level=level_of_words("DIFF DIFF1 ANDOR ONE", 1, 2),
-    complexity="O(N) where N is the number of bytes of all strings", check_growth=check_bitop, copies_to=0,
+    complexity="O(N) where N is the number of bytes of all strings", check_growth=check_bitop,
+    sizes_after=_size_of_result,
 )  # fmt: skip
 def bitop(ctx: Context, args: Args) -> Reply:
     """Combines strings bit by bit.
@@ -216,17 +230,26 @@ def bitop(ctx: Context, args: Args) -> Reply:
     if size == 0:
         dropped(ctx, args[2])
         return 0
-    ctx.db.set(args[2], combined(operation, sources, size))
+    expect_bytes(ctx, sum(map(len, sources)))
+    pieces = _combined_pieces(operation, sources, size)
+    # Redis gives the result the raw encoding at any length.
+    ctx.db.set(args[2], PagedString(pieces) if size >= PAGED_FROM else bytearray().join(pieces))
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", args[2])
     return size
 
 
-def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> bytearray:
-    """Combine strings bit by bit. The result is a bytearray, because Redis gives it the raw encoding at any length.
+def _combined_pieces(operation: bytes, sources: list[Text], size: int) -> Iterator[bytearray]:
+    for position in paced(range(0, size, PIECE_BYTES)):
+        # A short string costs only its own length, however long the others are. One empty string stands for all.
+        longer = [source for source in sources[1:] if len(source) > position]
+        sources = [sources[0], *longer] if len(longer) == len(sources) - 1 else [sources[0], *longer, b""]
+        pieces = [source[position : position + PIECE_BYTES] for source in sources]
+        yield combined(operation, pieces, min(PIECE_BYTES, size - position))
 
-    With little-endian integers, shorter strings need no padding.
-    """
+
+def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> bytearray:
+    """Combine pieces of strings bit by bit. With little-endian integers, shorter ones need no padding."""
     if operation in OF_FIRST_AND_OTHERS:
         first, others = sources[0], combined(b"OR", sources[1:], size)
         shared = combined(b"AND", [first, others], size)
@@ -234,44 +257,18 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
             return shared
         return combined(b"XOR", [shared, first if operation == b"DIFF" else others], size)
     if operation == b"ONE":
-        return _set_in_one(sources, size)
-    if operation == b"NOT" and bits_compiled is not None:
-        operation, sources = b"XOR", [bytearray(b"\xff") * size, sources[0]]
+        seen = repeated = 0
+        for source in sorted(sources, key=len):
+            number = int.from_bytes(source, "little")
+            repeated |= seen & number
+            seen |= number
+        return bytearray((seen ^ repeated).to_bytes(size, "little"))
     if operation == b"NOT":
-        return bytearray(sources[0].translate(INVERTED))
+        operation, sources = b"XOR", [ONES[:size], sources[0]]
     if bits_compiled is not None:
-        result = bytearray(sources[0])
-        result.extend(bytes(size - len(result)))
+        result = bytearray(sources[0]).ljust(size, b"\0")
         for source in sources[1:]:
             bits_compiled.combine_into(result, source, OPERATIONS.index(operation))
         return result
-    result = bytearray(size)
-    for position in range(0, size, PIECE_BYTES):
-        stop = min(position + PIECE_BYTES, size)
-        total = int.from_bytes(sources[0][position:stop], "little")
-        for source in sources[1:]:
-            number = int.from_bytes(source[position:stop], "little")
-            if operation == b"AND":
-                total &= number
-            elif operation == b"OR":
-                total |= number
-            else:
-                total ^= number
-        result[position:stop] = total.to_bytes(stop - position, "little")
-    return result
-
-
-def _set_in_one(sources: list[bytes | bytearray], size: int) -> bytearray:
-    """Return the bits that are set in exactly one string."""
-    result = bytearray(size)
-    for position in range(0, size, PIECE_BYTES):
-        stop = min(position + PIECE_BYTES, size)
-        seen = repeated = 0
-        # A short string costs only its own length, however long the others are.
-        sources = sorted([source for source in sources if len(source) > position], key=len)
-        for source in sources:
-            number = int.from_bytes(source[position:stop], "little")
-            repeated |= seen & number
-            seen |= number
-        result[position:stop] = (seen ^ repeated).to_bytes(stop - position, "little")
-    return result
+    numbers = (int.from_bytes(source, "little") for source in sources)
+    return bytearray(reduce((and_, or_, xor)[OPERATIONS.index(operation)], numbers).to_bytes(size, "little"))

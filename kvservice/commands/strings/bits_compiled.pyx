@@ -13,13 +13,33 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 from kvservice.keyspace.database_compiled cimport bytes_of, spells_integer
 
+from kvservice.keyspace.paged_string import PagedString
+from kvservice.keyspace.pausing import each
+
 cdef extern from *:
     """
     typedef __int128 redan_wide;
-    #define redan_ones(word) __builtin_popcountll(word)
+    static inline __attribute__((always_inline)) long long redan_count(const uint8_t *text, size_t size) {
+        long long count = 0;
+        for (uint64_t word; size >= 8; size -= 8, text += 8) {
+            memcpy(&word, text, 8);
+            count += __builtin_popcountll(word);
+        }
+        while (size--) count += __builtin_popcount(*text++);
+        return count;
+    }
+    #if defined(__x86_64__)
+    /* Without this, the compiler may not use the instruction that counts bits. */
+    __attribute__((target("popcnt"))) static long long redan_count_fast(const uint8_t *text, size_t size) {
+        return redan_count(text, size);
+    }
+    #define redan_ones(text, size) (__builtin_cpu_supports("popcnt") ? redan_count_fast(text, size) : redan_count(text, size))
+    #else
+    #define redan_ones redan_count
+    #endif
     """
     ctypedef long long redan_wide
-    int redan_ones(uint64_t word) noexcept nogil
+    long long redan_ones(const uint8_t* text, size_t size) noexcept nogil
 
 cdef enum:
     READ
@@ -44,18 +64,7 @@ cdef struct Operation:
 
 def count_ones(source) -> int:
     """Return how many bits are set."""
-    cdef const uint8_t* text = bytes_of(source)
-    cdef Py_ssize_t at = 0, size = len(source)
-    cdef uint64_t word
-    cdef long long count = 0
-    while at + 8 <= size:
-        memcpy(&word, &text[at], 8)
-        count += redan_ones(word)
-        at += 8
-    while at < size:
-        count += redan_ones(text[at])
-        at += 1
-    return count
+    return redan_ones(bytes_of(source), len(source))
 
 
 def combine_into(bytearray result, source, int operation) -> None:
@@ -147,49 +156,55 @@ cdef class Operations:
     def __dealloc__(self):
         free(self._operations)
 
-    def run(self, text, bytearray buffer, bint is_longer):
-        """Run all on a string, or on a buffer that has room; return the replies and how many integers have changed."""
-        cdef uint8_t* out = NULL if buffer is None else <uint8_t*>PyByteArray_AS_STRING(buffer)
-        cdef const uint8_t* raw = out
-        cdef Py_ssize_t size = 0 if buffer is None else len(buffer), at
-        cdef Operation* operation
-        cdef redan_wide old, wanted, lowest, highest, span
-        cdef long long changes = 0
+    def run(self, text, bint is_longer):
+        """Run all on a string, which has room for those that write; return the replies and how many integers have changed."""
+        cdef Py_ssize_t at, first
+        cdef Operation operation
+        cdef long long changes = 0, before
         cdef list replies = []
-        if buffer is None:
-            size = len(text)
-            raw = bytes_of(text)
-        for at in range(self.count):
-            operation = &self._operations[at]
-            old = _field_at(raw, size, operation)
-            if operation.word == READ:
-                replies.append(<int64_t>old)
-                continue
-            span = <redan_wide>1 << operation.bits
-            lowest = -(span >> 1) if operation.is_signed else 0
-            highest = lowest + span - 1
-            if operation.word == ADD:
-                wanted = old + operation.operand
-            elif not operation.is_signed:
-                wanted = <uint64_t>operation.operand
-            else:
-                wanted = operation.operand
-                if operation.bits < 64 and highest - wanted > <redan_wide>0x7FFFFFFFFFFFFFFF:
-                    wanted += <redan_wide>1 << 64
-            if not lowest <= wanted <= highest:
-                if operation.overflow == REFUSE:
-                    replies.append(None)
-                    continue
-                if operation.overflow == SATURATE:
-                    wanted = highest if wanted > highest else lowest
-                else:
-                    wanted &= span - 1
-                    if wanted > highest:
-                        wanted -= span
-            _set_field(out, operation, <uint64_t>wanted)
-            changes += is_longer or wanted != old
-            replies.append(<int64_t>(wanted if operation.word == ADD else old))
+        if type(text) is not PagedString:
+            for at in range(self.count):
+                replies.append(_run(<uint8_t*>bytes_of(text), len(text), &self._operations[at], is_longer, &changes))
+            return replies, changes
+        for at in each(range(self.count)):
+            operation, before = self._operations[at], changes
+            first = operation.offset >> 3
+            covered = bytearray(text[first : (operation.offset + operation.bits + 7) >> 3])
+            operation.offset &= 7
+            replies.append(_run(<uint8_t*>bytes_of(covered), len(covered), &operation, is_longer, &changes))
+            if changes > before:
+                text[first:] = covered
         return replies, changes
+
+
+cdef object _run(uint8_t* raw, Py_ssize_t size, const Operation* operation, bint is_longer, long long* changes):
+    """Run one operation, count its change, and return its reply."""
+    cdef redan_wide old = _field_at(raw, size, operation), wanted, lowest, highest, span
+    if operation.word == READ:
+        return <int64_t>old
+    span = <redan_wide>1 << operation.bits
+    lowest = -(span >> 1) if operation.is_signed else 0
+    highest = lowest + span - 1
+    if operation.word == ADD:
+        wanted = old + operation.operand
+    elif not operation.is_signed:
+        wanted = <uint64_t>operation.operand
+    else:
+        wanted = operation.operand
+        if operation.bits < 64 and highest - wanted > <redan_wide>0x7FFFFFFFFFFFFFFF:
+            wanted += <redan_wide>1 << 64
+    if not lowest <= wanted <= highest:
+        if operation.overflow == REFUSE:
+            return None
+        if operation.overflow == SATURATE:
+            wanted = highest if wanted > highest else lowest
+        else:
+            wanted &= span - 1
+            if wanted > highest:
+                wanted -= span
+    _set_field(raw, operation, <uint64_t>wanted)
+    changes[0] += is_longer or wanted != old
+    return <int64_t>(wanted if operation.word == ADD else old)
 
 
 cdef redan_wide _field_at(const uint8_t* raw, Py_ssize_t size, const Operation* operation) noexcept nogil:

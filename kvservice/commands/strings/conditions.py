@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from xxhash import xxh3_64_hexdigest
+from xxhash import xxh3_64, xxh3_64_hexdigest
 
 from kvservice.commands.base.arguments import COMPARISONS
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.lookup import current_string, raw_of, read_string
+from kvservice.commands.base.lookup import current_string, expect_bytes, raw_of, read_string
 from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.paged_string import PagedString
+from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import StringValue
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
@@ -31,7 +33,7 @@ def holds(comparison: bytes, operand: bytes, value: StringValue | None) -> bool:
     if value is None:
         is_equal = False
     elif comparison in (b"IFEQ", b"IFNE"):
-        is_equal = raw_of(value) == operand
+        is_equal = raw_of(value)[: len(operand) + 1] == operand
     elif len(operand) != DIGEST_LENGTH:
         raise RequestError(f"must be exactly {DIGEST_LENGTH} hexadecimal characters")
     else:
@@ -40,13 +42,20 @@ def holds(comparison: bytes, operand: bytes, value: StringValue | None) -> bool:
 
 
 def _digest_of(value: StringValue) -> bytes:
-    return xxh3_64_hexdigest(raw_of(value)).encode()
+    text = raw_of(value)
+    if not isinstance(text, PagedString):
+        return xxh3_64_hexdigest(text).encode()
+    state = xxh3_64()
+    for piece in paced(text.pieces()):
+        state.update(piece)
+    return state.hexdigest().encode()
 
 
 @command("digest key:0", "readonly fast", keys="RO access", since="8.4.0", level=3, complexity=_OF_STRING)
 def digest(ctx: Context, args: Args) -> Reply:
     """Returns the XXH3 hash of a string."""
     value = read_string(ctx, args[1])
+    expect_bytes(ctx, len(raw_of(value)))
     return None if value is None else _digest_of(value)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from kvservice.commands.base import long_double
 from kvservice.commands.base.arguments import NOT_A_FLOAT, integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.lookup import current_string, raw_of
+from kvservice.commands.base.lookup import current_string, number_text_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
@@ -29,7 +29,7 @@ def add_integer(ctx: Context, key: bytes, amount: int) -> int:
     elif value is None:
         total = amount
     else:
-        total = integer(bytes(raw_of(current_string(ctx, key)))) + amount
+        total = integer(number_text_of(current_string(ctx, key))) + amount
     if not INT64_MIN <= total <= INT64_MAX:
         raise RequestError("increment or decrement would overflow")
     ctx.db.put(key, total)
@@ -81,7 +81,7 @@ def incrbyfloat(ctx: Context, args: Args) -> Reply:
     """
     key = args[1]
     value = current_string(ctx, key)
-    current = long_double_of(b"0" if value is None else bytes(raw_of(value)))
+    current = long_double_of(number_text_of(value))
     amount = long_double_of(args[2])
     total = None if current is None or amount is None else long_double.add(current, amount)
     if total is None:

@@ -16,7 +16,7 @@ from kvservice.commands.base.arguments import NOT_A_FLOAT, SYNTAX_ERROR, UNIT_MS
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.long_double import LongDouble
-from kvservice.commands.base.lookup import current_string, raw_of
+from kvservice.commands.base.lookup import current_string, number_text_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import GENERIC, STRING
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
@@ -188,7 +188,7 @@ def increx(ctx: Context, args: Args) -> Reply:
     increment = _Floats(options) if b"BYFLOAT" in options else _Integers(options)
     expiry_ms = _expiry_time(options, ctx.clock.now_ms)
     current = current_string(ctx, key)
-    text = b"0" if current is None else bytes(raw_of(current))
+    text = number_text_of(current)
     reply, value = increment.add_to(text, saturates=b"SATURATE" in options)
     if value is None:
         return reply

@@ -25,14 +25,23 @@ from kvservice.commands.base.arguments import (
 )
 from kvservice.commands.base.declare import OF_KEYS, CommandGroup
 from kvservice.commands.base.growth import extending
-from kvservice.commands.base.lookup import SharedTexts, current_string, raw_of, read_string, writable
+from kvservice.commands.base.lookup import (
+    SharedTexts,
+    current_string,
+    expect_bytes,
+    raw_of,
+    read_string,
+    whole_text,
+    writable,
+)
 from kvservice.commands.generic.many_keys import ManyKeys
 from kvservice.commands.strings.conditions import holds
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import EXPIRED, GENERIC, STRING
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import each, pieces
-from kvservice.keyspace.values import STRING_TYPES, Value, compact, text_of
+from kvservice.keyspace.values import STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
@@ -60,7 +69,7 @@ def get(ctx: Context, args: Args) -> Reply:
     ctx.hits += 1
     if type(value) not in STRING_TYPES:
         raise WrongType
-    return text_of(value)
+    return whole_text(ctx, value)
 
 
 def _set_key_access(args: Args) -> str:
@@ -109,7 +118,7 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
     refused: Reply = None
     if b"GET" in words:
         old = read_string(ctx, key)
-        reply = refused = None if old is None else text_of(old)
+        reply = refused = None if old is None else whole_text(ctx, old)
     if b"NX" in words or b"XX" in words:
         exists = ctx.db.get(key) is not None
         if exists if b"NX" in words else not exists:
@@ -174,7 +183,7 @@ def psetex(ctx: Context, args: Args) -> Reply:
 def getset(ctx: Context, args: Args) -> Reply:
     """Stores a string and returns the old one."""
     old = read_string(ctx, args[1])
-    reply = None if old is None else text_of(old)
+    reply = None if old is None else whole_text(ctx, old)
     _store(ctx, args[1], args[2])
     return reply
 
@@ -185,7 +194,7 @@ def getdel(ctx: Context, args: Args) -> Reply:
     old = read_string(ctx, args[1])
     if old is None:
         return None
-    reply = text_of(old)
+    reply = whole_text(ctx, old)
     ctx.db.delete(args[1])
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"del", args[1])
@@ -204,7 +213,7 @@ def getex(ctx: Context, args: Args) -> Reply:
     if value is None:
         return None
     expiry_ms = options.expiry_time(ctx.clock.now_ms, "getex")
-    reply = text_of(value)
+    reply = whole_text(ctx, value)
     event = b""
     if expiry_ms is not None:
         if expiry_ms > ctx.clock.now_ms:
@@ -254,6 +263,8 @@ def mget(ctx: Context, args: Args) -> Reply:
             reply.append(None)
             continue
         ctx.hits += 1
+        if type(value) is PagedString:
+            expect_bytes(ctx, len(value))
         reply.append(value if type(value) is bytes else texts.of(key, value))
     return reply
 
@@ -394,6 +405,8 @@ def getrange(ctx: Context, args: Args) -> Reply:
     # As in Redis, an end before the start of the string means its first byte, and not an empty range.
     first = max(first + len(raw), 0) if first < 0 else first
     last = max(last + len(raw), 0) if last < 0 else last
+    if type(raw) is PagedString:
+        expect_bytes(ctx, min(last + 1, len(raw)) - first)
     return bytes(raw[first : last + 1])
 
 

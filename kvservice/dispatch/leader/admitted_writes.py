@@ -25,12 +25,13 @@ from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.values import cost_of
+from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
 from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
+from replication.feature_level import LEVEL_4
 
 ROOM_BYTES_MIN: Final = 1024 * 1024
 ROOM_SHARE: Final = 16
@@ -52,6 +53,8 @@ class Growth(NamedTuple):
     """The most that a single wrapped command adds."""
     copies: int
     """How many of the commands store data that they read from other keys."""
+    string_bytes: int = 0
+    """The most that a single command adds to a string."""
 
 
 NO_GROWTH: Final = Growth({}, 0, 0, 0)
@@ -106,10 +109,16 @@ class AdmittedWrites:
         return max(limit - used_bytes, limit // ROOM_SHARE, ROOM_BYTES_MIN)
 
     @property
-    def overflow_bytes(self) -> int:
-        """A dataset size that admitted writes do not reach, and at which the process risks running out of memory."""
-        maxmemory = self._config.maxmemory
-        return max(maxmemory * 5 // 4, self.process_bytes // 2) if maxmemory else self.process_bytes * 2 // 3
+    def string_bytes_max(self) -> int:
+        """The length to which a command may grow a string. Beyond ``value_bytes_max``, ``refusal`` demands room."""
+        config = self._config
+        if (
+            self._status.maxmemory
+            and self._machine.level >= LEVEL_4
+            and "value_bytes_max" not in config.model_fields_set
+        ):
+            return STRING_BYTES_MAX
+        return config.value_bytes_max
 
     @property
     def is_full(self) -> bool:
@@ -127,6 +136,9 @@ class AdmittedWrites:
         used_bytes = self._machine.memory.used_bytes - stored_bytes
         if growth.added_bytes - growth.largest_bytes > self._room_above(used_bytes):
             return OutOfMemory(f"these commands would add about {growth.added_bytes} bytes, and there is no such room")
+        is_beyond_value = growth.string_bytes > self._config.value_bytes_max + LARGE_BYTES
+        if is_beyond_value and growth.string_bytes > self._room_above(used_bytes + self.size_bytes):
+            return OutOfMemory(f"a string would grow by about {growth.string_bytes} bytes, and there is no such room")
         if not self._status.maxmemory and used_bytes + growth.added_bytes > self._limit_bytes:
             return OutOfMemory(
                 f"this command would add about {growth.added_bytes} bytes, and the process may have only "
@@ -144,7 +156,7 @@ class AdmittedWrites:
         if all(its_spec.sizes_after is None for its_spec, _command in commands):
             return NO_GROWTH
         sizes: dict[Place, int] = {}
-        added = largest = copies = 0
+        added = largest = copies = to_string = 0
 
         def size_of(key: bytes) -> int:
             return sizes[db, key] if (db, key) in sizes else self._size_at((db, key))
@@ -159,11 +171,12 @@ class AdmittedWrites:
                     more = max(0, sum([size - size_of(key) for key, size in after.items()]))
                     sizes.update(((db, key), size) for key, size in after.items())
                     added, largest = added + more, max(largest, more)
+                    to_string = max(to_string, more if its_spec.check_growth is not None else 0)
                     copies += its_spec.deny_oom and len(its_spec.keys_of(command)) > 1
             elif its_spec.deny_oom:
                 carried = bytes_of([command])
                 sizes.update({(db, key): size_of(key) + carried for key in its_spec.keys_of(command)})
-        return Growth(sizes, added, largest, copies)
+        return Growth(sizes, added, largest, copies, to_string)
 
     def _commands_in(self, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
         if spec.take_apart is None:

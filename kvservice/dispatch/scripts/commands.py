@@ -74,7 +74,13 @@ class Host(Protocol):
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what must learn the database and each command of a session's script; None if nothing must."""
 
-    def refusal_of_growth(self, added_bytes: int, largest_bytes: int, stored_bytes: int) -> RedanError | None:
+    @property
+    def string_bytes_max(self) -> int:
+        """The length to which a command may grow a string."""
+
+    def refusal_of_growth(
+        self, added_bytes: int, largest_bytes: int, string_bytes: int, stored_bytes: int
+    ) -> RedanError | None:
         """Return why the writes of one entry may not add so much memory, of which some is in the databases now."""
 
     def run_node_command(self, db: int, spec: CommandSpec, args: Args) -> Reply:
@@ -226,7 +232,7 @@ class ScriptCommands:
                 if spec.needs_leader and (error := too_long(spec, args, is_alone=False)) is not None:
                     return error
             if spec.check_growth is not None:
-                spec.check_growth(args, lambda key: len(raw_of(db.get(key))), config.value_bytes_max)
+                spec.check_growth(args, lambda key: len(raw_of(db.get(key))), self._host.string_bytes_max)
         except RequestError as refused:
             return refused
         return None
@@ -251,7 +257,7 @@ class ScriptCommands:
         started_ns = perf_counter_ns()
         if spec.is_write:
             if spec.sizes_after is not None and spec.deny_oom:
-                self._count_growth(spec.sizes_after, args)
+                self._count_growth(spec.sizes_after, args, is_string=spec.check_growth is not None)
             reply = draft.write(spec, args, size_bytes)
             if draft.size_bytes > self._written_bytes_max:
                 raise NoRoom(TooMuchWritten())
@@ -285,7 +291,9 @@ class ScriptCommands:
             return ErrorReply(error)
         return OK
 
-    def _count_growth(self, sizes_after: Callable[[Args, SizeOf], dict[bytes, int]], args: Args) -> None:
+    def _count_growth(
+        self, sizes_after: Callable[[Args, SizeOf], dict[bytes, int]], args: Args, *, is_string: bool
+    ) -> None:
         """Count the memory that a write is about to add, here and then on every node. Raise NoRoom."""
         db = self._draft.context.db
 
@@ -300,7 +308,8 @@ class ScriptCommands:
         if more_bytes > 0:
             added_bytes, largest_bytes = self.added_bytes + more_bytes, max(self._largest_bytes, more_bytes)
             stored_bytes = self._draft.journal.added_bytes
-            if (refusal := self._host.refusal_of_growth(added_bytes, largest_bytes, stored_bytes)) is not None:
+            refusal = self._host.refusal_of_growth(added_bytes, largest_bytes, more_bytes * is_string, stored_bytes)
+            if refusal is not None:
                 raise NoRoom(refusal)
             self.added_bytes, self._largest_bytes = added_bytes, largest_bytes
 

@@ -102,9 +102,17 @@ class ScriptHost:
         if work.needs_room and is_short_of_memory:
             raise OutOfMemory(NO_ROOM)
 
-    def refusal_of_growth(self, added_bytes: int, largest_bytes: int, stored_bytes: int) -> RedanError | None:
+    @property
+    def string_bytes_max(self) -> int:
+        """The length to which a command may grow a string."""
+        return self._replica.admitted_writes.string_bytes_max
+
+    def refusal_of_growth(
+        self, added_bytes: int, largest_bytes: int, string_bytes: int, stored_bytes: int
+    ) -> RedanError | None:
         """Return why the writes of one entry may not add so much memory, by the rule for transactions."""
-        return self._replica.admitted_writes.refusal(Growth({}, added_bytes, largest_bytes, 0), stored_bytes)
+        growth = Growth({}, added_bytes, largest_bytes, 0, string_bytes)
+        return self._replica.admitted_writes.refusal(growth, stored_bytes)
 
     def reserve(self, added_bytes: int) -> None:
         """Count memory that the entry which is about to be proposed will add, until that is applied."""

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
 from kvservice.keyspace.events import STRING, WHOLE
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from persistence.compiled import load
@@ -88,7 +88,7 @@ def seen(value: Value | None) -> Seen:
     if value is None or type(value) is int:
         return value
     if type(value) in STRING_TYPES:
-        assert isinstance(value, (bytes, bytearray, SparseString))
+        assert isinstance(value, (bytes, bytearray, PagedString))
         return bytes(value) if len(value) <= TEXT_BYTES_MAX else Other(b"string")
     return Other(type_of(value).type_name)
 

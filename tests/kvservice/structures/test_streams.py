@@ -7,7 +7,9 @@ from random import Random
 import msgspec
 import pytest
 
+from kvservice.structures import stream_nodes
 from kvservice.structures.id_map import IdMap
+from kvservice.structures.stream_nodes import CompressedNode
 from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_of, entries_among, texts_in
 
 
@@ -27,7 +29,9 @@ def test_a_map_of_numbers_does_what_a_dict_does(seed: int) -> None:
                 assert ours.pop(number) == model.pop(number, None)
             case 10:
                 count = chance.randrange(100)
-                assert ours.drop_first(count) == [model.pop(each) for each in sorted(model)[:count]]
+                ours.drop_first(count)
+                for each in sorted(model)[:count]:
+                    del model[each]
             case _:
                 last, count = number + chance.randrange(500), chance.randrange(1, 300)
                 wanted = [(each, model[each]) for each in sorted(model) if number <= each <= last]
@@ -118,3 +122,38 @@ def test_what_a_stream_costs_goes_with_what_it_has() -> None:
     stream.drop_first(1000)
     assert stream.cost == Stream().cost
     assert len(stream) == 1
+
+
+def released_digest(stream):
+    """Return the digest that the stream has without compression, as in the releases."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(stream_nodes, "UNCOMPRESSED_BYTES_MAX", 0)
+        plain = Stream()
+        plain.extend(stream.items())
+    assert not any(type(node) is CompressedNode for node in plain.entries.nodes())
+    return plain.digest()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_compressed_nodes_hold_the_same_entries_and_are_counted(seed):
+    chance, stream, model, copies = Random(seed), Stream(), {}, []
+    for step in range(1, 9000):
+        draw = chance.random()
+        if draw < 0.85 or not model:
+            model[step << 64] = [b"job", chance.randbytes(chance.choice([2, 2, 300]) if step > 6000 else 2)]
+            stream.add(step << 64, model[step << 64], 20)
+        elif draw < 0.99:
+            entry_id = chance.randrange(step) << 64
+            assert stream.remove(entry_id) == (model.pop(entry_id, None) is not None)
+        else:
+            stream.drop_first(count := chance.randrange(50))
+            model = dict(list(model.items())[count:])
+        if step % 500 == 0:
+            nodes = stream.entries.nodes()
+            assert stream.between(0, ID_MAX) == list(model.items())
+            assert stream.entries.heap == sum(node.cost for node in nodes)
+            assert stream.digest() == released_digest(stream)
+            copies.append((stream, list(model.items())))
+            stream = stream.copy()
+    assert sum(type(node) is not CompressedNode for node in nodes) < len(nodes) // 2
+    assert all(copy.between(0, ID_MAX) == entries for copy, entries in copies)

@@ -197,3 +197,24 @@ def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied(
     bench.lead("n3", 2)
     [answer] = stream.next_response().replies
     assert answer.not_applied == (bench.machine.databases[0].get(b"a") is None)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"maxmemory": 1024 * MB}, "0"),
+        ({"maxmemory": 64 * MB}, "OOM a string would grow by about"),
+        ({}, "ERR bit offset is not an integer or out of range"),
+        ({"maxmemory": 1024 * MB, "value_bytes_max": 16 * MB}, "ERR bit offset is not an integer or out of range"),
+    ],
+)
+@pytest.mark.parametrize("line", [f"SETBIT k {2**30} 1", f"EVAL return(redis.call('SETBIT','k',{2**30},1)) 0"])
+def test_a_bitmap_grows_beyond_the_default_limit_only_within_maxmemory(settings, expected, line):
+    bench = Bench(**settings)
+    peer = bench.peer()
+    bench.send(peer, line)
+    settle(bench)
+    bench.end_round()
+    settle(bench)
+    [reply] = texts(peer.taken())
+    assert str(reply).startswith(expected)

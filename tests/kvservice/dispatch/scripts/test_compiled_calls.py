@@ -46,6 +46,7 @@ class Node:
         host = SimpleNamespace(
             config=Config(),
             observer_for=lambda _session: None,
+            string_bytes_max=Config().value_bytes_max,
             refusal_of_growth=lambda *_sizes: None,
             run_node_command=lambda *_command: None,
         )

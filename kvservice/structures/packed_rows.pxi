@@ -1,0 +1,151 @@
+# The rows of a table, in either of their two forms. Included by packed.pyx.
+#
+# Most tables are small, and there are millions of them. Until a table gets more than ROWS rows, it is therefore an object
+# of 32 bytes, and one allocation with nothing but the rows. From then on, a ``Large`` holds its blocks and indexes.
+
+@cython.final
+cdef class Large(Packed):
+    """The blocks and indexes of a table that has had more than ROWS rows."""
+    cdef Index **index  # there if and only if there are more than BARE rows
+    cdef Node *root  # of a sorted set's order; there if and only if there are more than ROWS rows
+    cdef uint16_t parts  # of the index: 0, 1 or PARTS
+
+    def __dealloc__(self):
+        drop_index(self)
+        drop_node(self, self.root)
+
+
+cdef enum:  # the flags of ``Rows``
+    PAIRS = 1  # a row has two texts
+    IS_LARGE = 2
+    HAS_LONGS = 4  # a small table has had a text that is a Python object
+
+cdef enum:
+    ROWS_BYTES = 32  # the size of a ``Rows``
+    LARGE_BYTES = 80  # and of a ``Large``
+
+
+cdef class Rows:
+    """Rows of one or two texts, by position."""
+    cdef void *data  # the rows, or NULL if there never were any; with IS_LARGE, a reference to a ``Large``
+    cdef uint32_t n
+    cdef uint16_t used  # bytes of the rows of a small table
+    cdef uint8_t flags
+    cdef public uint8_t encoding  # the encoding that Redis would use; 0 is the most compact one
+
+    def __dealloc__(self):
+        if self.flags & IS_LARGE:
+            Py_DECREF(<Large>self.data)
+            return
+        if self.flags & HAS_LONGS:
+            refer(<uint8_t *>self.data, self.used, -1)
+        PyMem_Free(self.data)
+
+    def __len__(self):
+        return self.n
+
+    def __sizeof__(self):
+        return self.cost
+
+    @property
+    def cost(self):
+        """Memory in bytes. Shared blocks count in each copy."""
+        if self.flags & IS_LARGE:
+            return ROWS_BYTES + LARGE_BYTES + (<Large>self.data).heap
+        return ROWS_BYTES + rounded(self.used) + (held(<uint8_t *>self.data, self.used) if self.flags & HAS_LONGS else 0)
+
+    def copy(self):
+        """Return an independent copy."""
+        cdef Rows new = type(self).__new__(type(self))
+        cdef Large large
+        new.n, new.used, new.flags, new.encoding = self.n, self.used, self.flags & ~IS_LARGE, self.encoding
+        if self.flags & IS_LARGE:
+            large = copy_of(<Large>self.data)
+            Py_INCREF(large)
+            new.data, new.flags = <void *>large, self.flags
+        elif self.used:
+            new.data = memcpy(checked(PyMem_Malloc(rounded(self.used))), self.data, self.used)
+            if self.flags & HAS_LONGS:
+                refer(<uint8_t *>new.data, new.used, 1)
+        return new
+
+    def free(self, uint32_t blocks):
+        """Free some blocks and nodes of a dropped table; return whether more is left. What is shared does not count."""
+        cdef uint32_t nodes = 0
+        if not self.flags & IS_LARGE:
+            return False
+        cdef Large large = <Large>self.data
+        cdef Node *root = large.root
+        while root != NULL and root.level and root.refs == 1 and root.n and nodes < blocks:
+            root.n -= 1
+            nodes += drop_node(large, item(root, root.n).child)
+        return free_blocks(large, blocks - min(nodes, blocks))
+
+
+cdef Large copy_of(Large large):
+    cdef Large new = Large.__new__(Large)
+    cdef uint32_t i
+    share(large, new)
+    if large.parts:
+        new.index = <Index **>memcpy(checked(PyMem_Malloc(large.parts * 8)), large.index, large.parts * 8)
+        new.parts = large.parts
+        for i in range(new.parts):
+            new.index[i].refs += 1
+    new.root = large.root
+    if new.root != NULL:
+        new.root.refs += 1
+    return new
+
+cdef inline uint8_t *block_of(Rows t, uint32_t at) noexcept:
+    """Return the first row of the block that has a position."""
+    return <uint8_t *>(block_at(<Large>t.data, at / ROWS) + 1) if t.flags & IS_LARGE else <uint8_t *>t.data
+
+cdef inline uint8_t *row(Rows t, uint32_t at) noexcept:
+    cdef uint8_t *p = block_of(t, at)
+    for _ in range((at % ROWS) << (t.flags & PAIRS)):
+        p += width(p)
+    return p
+
+cdef inline uint32_t row_width(Rows t, uint8_t *p) noexcept:
+    cdef uint32_t n = width(p)
+    return n + width(p + n) if t.flags & PAIRS else n
+
+cdef uint32_t replace(Rows t, uint32_t at, uint32_t offset, uint8_t *old, uint32_t was, uint8_t *new, uint32_t size) noexcept:
+    """Do what ``change`` does, in the block of a position."""
+    cdef uint32_t used = t.used + size - was, room = rounded(t.used), need = rounded(used)
+    if t.flags & IS_LARGE:
+        return change(<Large>t.data, at / ROWS, offset, old, was, new, size)
+    if need > room:
+        t.data = checked(PyMem_Realloc(t.data, need))
+    splice(<uint8_t *>t.data + offset, t.used - offset, old, was, new, size)
+    if need < room:
+        t.data = checked(PyMem_Realloc(t.data, need))
+    t.used = used
+    if refer(new, size, 0):
+        t.flags |= HAS_LONGS
+    return was
+
+cdef int append_row(Rows t, uint8_t *new, uint32_t size) except -1:
+    cdef uint8_t none[1]
+    cdef uint32_t i = t.n / ROWS
+    if not t.flags & IS_LARGE and t.n == ROWS:
+        enlarge(t)
+    if t.flags & IS_LARGE:
+        if t.n % ROWS == 0:
+            add_block(<Large>t.data, i)
+        change(<Large>t.data, i, block_at(<Large>t.data, i).used, none, 0, new, size)
+    else:
+        replace(t, 0, t.used, none, 0, new, size)
+    t.n += 1
+    return 0
+
+cdef int enlarge(Rows t) except -1:
+    """Move the rows of a small table into the first block of a ``Large``."""
+    cdef uint8_t none[1]
+    cdef Large large = Large.__new__(Large)
+    add_block(large, 0)
+    change(large, 0, 0, none, 0, <uint8_t *>t.data, t.used)
+    PyMem_Free(t.data)
+    Py_INCREF(large)
+    t.data, t.used, t.flags = <void *>large, 0, t.flags | IS_LARGE
+    return 0
