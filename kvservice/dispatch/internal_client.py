@@ -7,15 +7,27 @@ Leaves to the caller: interpreting the replies, and retrying.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable
+from itertools import accumulate
+from typing import Final
 
 from kvservice.dispatch.status import UniqueIds
 from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 
 OnReplies = Callable[[list[Reply]], None]
+NAMES_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The most memory for the keys in one internal command. It is far below what a cluster can replicate."""
+
+
+def as_many_as_fit(keys: list[bytes]) -> list[bytes]:
+    """Return the first keys, as many as one internal command may name, and at least one."""
+    sizes = accumulate(len(key) + ARGUMENT_OVERHEAD_BYTES for key in keys)
+    return keys[: max(1, bisect_right(list(sizes), NAMES_BYTES_MAX))]
 
 
 class InternalSession(CollectingSession[OnReplies]):

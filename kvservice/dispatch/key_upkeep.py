@@ -1,7 +1,7 @@
 """The periodic work that changes a node's keys outside the log: it removes expired keys and shrinks the dicts of slots.
 
-Guarantees: nothing is changed while an entry is paused. Each call does bounded work. No command but DBSIZE can observe
-when expired keys are removed.
+Guarantees: nothing is changed while an entry is paused. Each call does bounded work, which grows while clients add
+expiry times faster than they are removed. No command but DBSIZE can observe when expired keys are removed.
 Leaves to the caller: calling ``expire`` and ``measure_memory`` ten times a second (process/housekeeping).
 """
 
@@ -13,6 +13,7 @@ from typing import Final
 
 from kvservice.dispatch.replica import Replica
 from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.work_factor import WorkFactor
 
 EXPIRE_KEYS: Final = 200
 """Maximum keys removed between two reads of the clock: about 0.2 ms, unless their values are large."""
@@ -20,6 +21,10 @@ EXPIRE_SLICE_NS: Final = 500_000
 """If a slice takes longer than this, the following slices remove fewer keys."""
 EXPIRE_SECONDS: Final = 0.002
 """Time for removal in one turn; more follows in the next turns of the loop until all is done."""
+FACTOR_MAX: Final = 16
+"""By how much that time can grow, unless clients write even more (keyspace/work_factor)."""
+USUAL_KEYS: Final = 1000
+"""About as many keys are removed in the usual time."""
 
 
 class KeyUpkeep:
@@ -32,6 +37,8 @@ class KeyUpkeep:
         self._replica = replica
         self._expire_keys = EXPIRE_KEYS
         """Keys to remove per slice, adapted to the duration of the last slice."""
+        self._factor = WorkFactor(FACTOR_MAX, USUAL_KEYS)
+        self._is_continuing = False
 
     def expire(self) -> None:
         """Advance the log's time if a key or field is due, and remove the keys that have expired by that time."""
@@ -42,7 +49,8 @@ class KeyUpkeep:
             replica.active_expiry.tick()
         else:
             self._move_time_if_due()
-        self._remove_expired()
+        if not self._is_continuing:
+            self._remove_expired()
         replica.field_expiry.tick()
 
     def measure_memory(self) -> bool:
@@ -71,11 +79,13 @@ class KeyUpkeep:
 
     def _remove_expired(self) -> None:
         """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
+        self._is_continuing = False
         # An entry may have paused since the last turn. A later tick then removes the rest.
         if not self._may_expire:
             return
         replica = self._replica
         machine = replica.machine
+        factor = self._factor.for_backlog(sum([db.expiry_count for db in machine.databases]), machine.key_changes)
         started_ns = self.now_ns()
         spent_ns = 0
         while True:
@@ -86,11 +96,13 @@ class KeyUpkeep:
             slices = EXPIRE_SLICE_NS / (spent_ns - before_ns + 1)
             self._expire_keys = max(1, min(EXPIRE_KEYS, int(self._expire_keys * min(2, slices)) + 1))
             if not has_more:
+                self._factor.reset()
                 replica.stats.expire_nanoseconds += spent_ns
                 return
-            if spent_ns > EXPIRE_SECONDS * 1e9:
+            if spent_ns > factor * EXPIRE_SECONDS * 1e9:
                 replica.stats.expire_nanoseconds += spent_ns
                 replica.stats.expire_cuts += 1
                 replica.stats.latency.note("expire-cycle", spent_ns / 1e6)
+                self._is_continuing = True
                 self.continue_later(self._remove_expired)
                 return

@@ -12,21 +12,32 @@ from __future__ import annotations
 
 
 class WorkFactor:
-    """How many times its usual work the next step of one job does."""
+    """How many times its usual work the next step of one job does.
 
-    def __init__(self, factor_max: int) -> None:
+    The factor stays below ``factor_max``, unless clients write more between two steps than such a step cleans up.
+    ``usual_work`` is how many writes a step of the usual size cleans up after.
+    """
+
+    def __init__(self, factor_max: int, usual_work: int = 1) -> None:
         self._factor_max = factor_max
+        self._usual_work = usual_work
         self._factor = 1
         self._highest: int | None = None
         """The largest backlog since it was last cleared."""
+        self._writes = 0
 
-    def for_backlog(self, backlog: int) -> int:
-        """Return the factor for the next step. It doubles whenever the backlog is larger than it has been."""
+    def for_backlog(self, backlog: int, writes: int = 0) -> int:
+        """Return the factor for the next step. It doubles whenever the backlog is larger than it has been.
+
+        ``writes`` is a running count of the writes that can add to the backlog.
+        """
+        written, self._writes = writes - self._writes, writes
         if self._highest is None:
             self._highest = backlog
         elif backlog > self._highest:
             self._highest = backlog
-            self._factor = min(2 * self._factor, self._factor_max)
+            self._factor *= 2
+        self._factor = min(self._factor, max(self._factor_max, 2 * written // self._usual_work))
         return self._factor
 
     def reset(self) -> None:

@@ -155,6 +155,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         *_sized("used_memory_scripts", lambda r: r.scripts.bytes_used + r.libraries.bytes_used),
         *_always("0B", "used_memory_lua_human used_memory_vm_total_human"),
         *_sized("maxmemory", lambda r: r.config.maxmemory, "redan_memory_max_bytes", "The limit maxmemory; 0 = none."),
+        Figure("", lambda r: max(0, r.node.machine.memory.used_bytes - r.config.maxmemory) if r.config.maxmemory else 0,
+               "redan_eviction_pending_bytes", "Memory of keys and values above maxmemory."),
         Figure("maxmemory_policy", lambda r: r.config.maxmemory_policy),
         Figure("allocator_frag_ratio", lambda r: r.fragmentation),
         Figure("allocator_frag_bytes", lambda r: r.scattered_bytes),

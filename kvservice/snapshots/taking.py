@@ -1,6 +1,7 @@
 """Decides when to take a snapshot, and drives it: keys are scanned on the event loop, and written in a thread.
 
-States: idle → scanning (at most SLICE_SECONDS per event-loop turn) → writing (the thread finishes the file) → idle.
+States: idle → scanning (SLICE_SECONDS per event-loop turn) → writing (the thread finishes the file) → idle. The slices
+get longer if the log grows so fast that the next snapshot would be due before this one ends.
 
 Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
 before it changes). The log is purged only up to the older of the two retained snapshots, so one damaged snapshot loses
@@ -19,6 +20,7 @@ from time import perf_counter, time
 from typing import Final, Protocol
 
 from kvservice.errors import RedanError, RequestError
+from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending
 from kvservice.settings.config import Config
@@ -32,6 +34,10 @@ from persistence.wal import WalStats
 from replication.feature_level import OLDEST_LEVEL
 
 SLICE_SECONDS: Final = 0.001
+FACTOR_MAX: Final = 32
+"""By how much a slice can grow."""
+DOUBLINGS: Final = 4
+"""How often it doubles while the log grows by ``snapshot_every_bytes``."""
 SLICE_KEYS: Final = 500
 PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
@@ -89,6 +95,7 @@ class Snapshots:
         """A chunk that the writer had no room for yet."""
         self._waiting: list[Pending] = []
         self._when_idle: list[Callable[[], None]] = []
+        self._factor = WorkFactor(FACTOR_MAX)
         self._started = 0.0
         self._index = 0
         self.last_index = 0
@@ -201,6 +208,7 @@ class Snapshots:
         self._key_changes = machine.key_changes
         meta = meta_of(machine)
         self._chunk = b""
+        self._factor.reset()
         log.info(Event.SNAPSHOT_STARTED, index=machine.index, term=machine.term)
         self._walk = machine.begin_walk()
         self._writer = SnapshotWriter(
@@ -217,12 +225,17 @@ class Snapshots:
         if walk is None or writer is None:
             return
         started = perf_counter()
-        is_last = self._is_finished_by_slice(walk, writer, started + SLICE_SECONDS)
+        is_last = self._is_finished_by_slice(walk, writer, started + self.slice_seconds())
         seconds = perf_counter() - started
         self.slice_seconds_max = max(self.slice_seconds_max, seconds)
         self.note("snapshot", seconds * 1000)
         if not is_last:
             self._loop.call_later(PAUSE_SECONDS, self._step)
+
+    def slice_seconds(self) -> float:
+        """Return how long the next slice may take."""
+        every_bytes, grown = self._config.snapshot_every_bytes, self._wal_stats.appended_bytes - self._bytes_at_last
+        return SLICE_SECONDS * self._factor.for_backlog(DOUBLINGS * grown // every_bytes if every_bytes else 0)
 
     def _is_finished_by_slice(self, walk: SnapshotWalk, writer: SnapshotWriter, deadline: float) -> bool:
         """Scan until the deadline or until the writer's queue is full; return True once the scan is complete."""

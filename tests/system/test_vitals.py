@@ -3,9 +3,11 @@
 import json
 import shlex
 import shutil
+import socket
 import subprocess
 import time
 import urllib.request
+from contextlib import ExitStack
 
 import grpc
 import pytest
@@ -201,3 +203,15 @@ def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
         assert cluster.ctl("status", at=cluster["n2"])["verdict"]["may_fail"] == 1
         cluster["n3"].kill()
         answer_when(node, "cluster", lambda state: state["headline"] == "Serving without n3")
+
+
+@pytest.mark.nightly
+def test_a_process_that_is_far_larger_than_its_data_raises_an_alarm(tmp_path):
+    with NodeProcess(tmp_path, "--name", "n1") as node:
+        with ExitStack() as connections:
+            for _ in range(30):
+                connection = connections.enter_context(socket.create_connection(node.addresses["resp"]))
+                connection.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16000000\r\n" + b"x" * 15_000_000)
+            time.sleep(60)  # The alarm is raised only if its condition lasts.
+            assert alarms_of(node, "oversized_process")[0]["title"] == "n1 uses far more memory than its data needs"
+        alarms_of(node, "oversized_process", 0)

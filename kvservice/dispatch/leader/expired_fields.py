@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, cast
 
 from kvservice.commands.hashes.expired_fields import EXPIRE_FIELDS
-from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.internal_client import InternalClient, as_many_as_fit
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.work_factor import WorkFactor
@@ -31,7 +31,9 @@ HUGE_FIELDS_MAX: Final = 50
 """The limit for a hash that costs more. After a snapshot or a script has copied it, removing a field copies up to four
 parts of its indexes: with a million fields, 250 removals then take 18 ms."""
 FACTOR_MAX: Final = 512
-"""By how much these limits can grow. Such an entry is applied in slices."""
+"""By how much these limits can grow, unless clients write even more. Such an entry is applied in slices."""
+EXAMINED_MAX: Final = 800
+"""Hashes that are looked at before a proposal: 1 ms."""
 PAUSE_MS: Final = 10
 """The shortest time between two entries, unless the first left expired fields behind."""
 AHEAD_MS: Final = 2000
@@ -49,6 +51,7 @@ class FieldExpiry:
         internal: InternalClient,
         is_enabled: Callable[[], bool],
     ) -> None:
+        self._machine = machine
         self._databases = machine.databases
         self._status = status
         self._timers = timers
@@ -58,7 +61,7 @@ class FieldExpiry:
         self._armed_ms = NEVER_MS
         """When the next timer is due."""
         self._rests_until_ms = 0
-        self._factor = WorkFactor(FACTOR_MAX)
+        self._factor = WorkFactor(FACTOR_MAX, KEYS_MAX)
         self._last_db = 0
         """The database of the last entry. Databases take turns."""
         for database in machine.databases:
@@ -81,16 +84,16 @@ class FieldExpiry:
             self._arm(int(earliest_ms))
 
     def _propose(self, database: Database, now_ms: int) -> None:
-        factor = self._factor.for_backlog(sum([db.bytes_used for db in self._databases]))
+        factor = self._factor.for_backlog(sum([db.bytes_used for db in self._databases]), self._machine.key_changes)
         earliest = database.expiring_hashes.range(0, KEYS_MAX * factor)
-        keys = [key for key, earliest_ms in earliest if earliest_ms <= now_ms]
-        hashes = {key: cast("ExpiringHash", database.peek(key)) for key in keys}
+        keys = as_many_as_fit([key for key, earliest_ms in earliest if earliest_ms <= now_ms])
+        hashes = {key: cast("ExpiringHash", database.peek(key)) for key in keys[:EXAMINED_MAX]}
         counts = {key: fields.count_due(now_ms) for key, fields in hashes.items()}
         limit = HUGE_FIELDS_MAX if any(fields.cost > HUGE_BYTES for fields in hashes.values()) else FIELDS_MAX
         limit *= factor
         # Small hashes come first, so that they need not wait until a large one is done.
-        keys.sort(key=counts.__getitem__)
-        is_full = len(keys) == KEYS_MAX * factor or sum(counts.values()) > limit
+        keys[:EXAMINED_MAX] = sorted(counts, key=counts.__getitem__)
+        is_full = len(keys) >= min(KEYS_MAX * factor, EXAMINED_MAX) or sum(counts.values()) > limit
         self._rests_until_ms = 0 if is_full else now_ms + PAUSE_MS
         if not is_full and not any(self._is_behind(db, now_ms) for db in self._databases if db is not database):
             self._factor.reset()

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.internal.notifications import EXPIRE, UNWATCH, is_unwatched
-from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.internal_client import InternalClient, as_many_as_fit
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -23,7 +23,7 @@ from kvservice.state_machine.machine import Machine
 KEYS_MAX: Final = 500
 """Keys per entry. Applying such an entry takes about 2 ms."""
 FACTOR_MAX: Final = 16
-"""By how much that can grow."""
+"""By how much that can grow, unless clients write even more."""
 
 
 class ActiveExpiry:
@@ -35,7 +35,7 @@ class ActiveExpiry:
         self._timers = timers
         self._internal = internal
         self._is_in_flight = False
-        self._factor = WorkFactor(FACTOR_MAX)
+        self._factor = WorkFactor(FACTOR_MAX, KEYS_MAX)
         self._missed: list[tuple[int, bytes]] = []
         self._machine.notifications.on_miss = self._note_miss
 
@@ -48,7 +48,8 @@ class ActiveExpiry:
             self._is_in_flight = True
             self._internal.ask(0, [[UNWATCH]], self._answered)
             return
-        limit = KEYS_MAX * self._factor.for_backlog(sum([db.expiry_count for db in self._machine.databases]))
+        expiring = sum([db.expiry_count for db in self._machine.databases])
+        limit = KEYS_MAX * self._factor.for_backlog(expiring, self._machine.key_changes)
         for database in self._machine.databases:
             if not database.expiry_count:
                 continue
@@ -56,7 +57,7 @@ class ActiveExpiry:
                 if len(keys) < limit // 2:
                     self._factor.reset()
                 self._is_in_flight = True
-                self._internal.ask(database.index, [[EXPIRE, *keys]], self._answered)
+                self._internal.ask(database.index, [[EXPIRE, *as_many_as_fit(keys)]], self._answered)
                 return
             if (database.expiry.next_expiry_ms() or now_ms + 1) <= now_ms:
                 # The search has spent its limit, about 2 ms, on correcting outdated bounds of the expiry index.

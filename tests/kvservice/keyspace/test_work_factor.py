@@ -21,3 +21,12 @@ def test_the_factor_has_a_bound_and_starts_again_after_a_reset() -> None:
     assert [work.for_backlog(backlog) for backlog in range(5)] == [1, 2, 4, 4, 4]
     work.reset()
     assert work.for_backlog(100) == 1
+
+
+def test_the_bound_gives_way_to_writers_that_are_faster_and_only_while_they_write() -> None:
+    work, backlog = WorkFactor(4, usual_work=50), 0
+    for step in range(1, 1000):
+        backlog += 100_000
+        backlog = max(0, backlog - 50 * work.for_backlog(backlog, step * 100_000))
+        assert backlog < 1_500_000
+    assert work.for_backlog(backlog, step * 100_000) == 4

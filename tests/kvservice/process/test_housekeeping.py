@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from kvservice.dispatch.key_upkeep import EXPIRE_KEYS
+from kvservice.dispatch.key_upkeep import EXPIRE_KEYS, EXPIRE_SLICE_NS, KeyUpkeep
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
@@ -329,3 +329,19 @@ def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkey
     assert limits[0] == EXPIRE_KEYS
     assert limits[1:] == sorted(limits[1:], reverse=True)
     assert limits[-1] < EXPIRE_KEYS // 50
+
+
+def test_the_removal_of_keys_keeps_up_with_a_client_that_writes_more_in_each_turn(ticker: Ticker) -> None:
+    bench, backlogs = ticker.bench, []
+    upkeep, peer, turns = KeyUpkeep(bench.replica), bench.peer(), []
+    # Each slice seems to take half a millisecond, so the usual time is enough for a thousand keys.
+    upkeep.now_ns, upkeep.continue_later = count(step=EXPIRE_SLICE_NS - 1).__next__, turns.append
+    for number in range(25):
+        bench.run(peer, *(f"SET k{number}:{each} v PX 1" for each in range(3000)))
+        bench.node.now_ms += 10
+        upkeep.expire()
+        assert len(turns) <= 1
+        if turns and number % 2:
+            turns.pop()()
+        backlogs.append(bench.machine.databases[0].key_count)
+    assert max(backlogs[12:]) <= max(backlogs[:12]) + 3000 < 25_000

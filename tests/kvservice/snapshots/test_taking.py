@@ -19,7 +19,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.settings.config import Config
 from kvservice.snapshots.replay import free_keys, load_snapshot
-from kvservice.snapshots.taking import Snapshots
+from kvservice.snapshots.taking import SLICE_SECONDS, Snapshots
 from kvservice.state_machine.machine import Machine
 from persistence.errors import Damaged
 from persistence.snapshot import list_snapshots
@@ -350,3 +350,14 @@ async def test_keys_are_freed_once_the_long_reads_of_them_have_ended() -> None:
     bench.machine.remove_reader(reader)
     await asyncio.wait_for(freeing, WAIT_SECONDS)
     assert content(bench.machine)[0] == []
+
+
+async def test_slices_grow_while_the_log_outgrows_the_snapshot_and_start_short_again() -> None:
+    bench, slices = Bench(snapshot_every_bytes=40_000), []
+    for _ in range(2):
+        pending = bench.snapshots.save()
+        for _ in range(3):
+            slices.append(bench.snapshots.slice_seconds() / SLICE_SECONDS)
+            bench.write(f"SET k {'v' * 10_000}")
+        await until(lambda pending=pending: pending.is_resolved)
+    assert slices == [1, 2, 4] * 2

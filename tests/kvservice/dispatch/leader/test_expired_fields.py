@@ -6,8 +6,17 @@ import pytest
 
 from kvservice.commands.hashes.expired_fields import UNNAMED_MAX
 from kvservice.commands.internal.txn import VERSION
-from kvservice.dispatch.leader.expired_fields import FIELDS_MAX, HUGE_BYTES, HUGE_FIELDS_MAX, KEYS_MAX, PAUSE_MS
+from kvservice.dispatch.internal_client import NAMES_BYTES_MAX
+from kvservice.dispatch.leader.expired_fields import (
+    FACTOR_MAX,
+    FIELDS_MAX,
+    HUGE_BYTES,
+    HUGE_FIELDS_MAX,
+    KEYS_MAX,
+    PAUSE_MS,
+)
 from kvservice.keyspace.lazy_free import free_slice
+from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.structures import ExpiringHash, Hash
 from replication.errors import NotLeading
@@ -244,7 +253,9 @@ def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, 
     assert not len(bench.machine.databases[0].expiring_hashes)
 
 
-def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than_one_removal_takes(bench):
+@pytest.mark.parametrize("factor_max", [1, FACTOR_MAX])
+def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than_one_removal_takes(bench, factor_max):
+    bench.replica.field_expiry._factor = WorkFactor(factor_max, KEYS_MAX)
     peer, backlogs = bench.peer(), []
     for number in range(40):
         bench.send(peer, *[f"HSETEX h{number}:{each} PX 1 FIELDS 1 f v" for each in range(4 * KEYS_MAX)])
@@ -256,3 +267,12 @@ def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than
         backlogs.append(bench.machine.databases[0].key_count)
     assert len(peer.replies) >= 38 * 4 * KEYS_MAX
     assert max(backlogs[20:]) <= max(backlogs[:20]) < 40 * KEYS_MAX
+
+
+def test_an_entry_with_very_long_keys_stays_small_enough_to_replicate(bench):
+    bench.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
+    run(bench, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])
+    before = len(bench.payloads())
+    pass_time(bench, START_MS + 5 + 4 * PAUSE_MS)
+    assert stored_fields(bench) == 0
+    assert max(map(len, bench.payloads()[before:])) <= NAMES_BYTES_MAX
