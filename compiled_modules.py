@@ -41,6 +41,17 @@ LUA: Final = Library(
     "#include <lua.h>\n#include <lauxlib.h>\n#if LUA_VERSION_NUM != 501\n#error\n#endif\n"
     "void *probe(void) { return luaL_newstate(); }",
 )
+STATIC_LUA_FLAGS: Final = (
+    "-DREDAN_STATIC_LUA -lm -Wl,--exclude-libs,ALL,--wrap=luaS_newlstr,--wrap=stdin,--wrap=stdout,--wrap=stderr"
+)
+STATIC_LUA_PROGRAM: Final = (
+    "#include <lua.h>\n#include <lualib.h>\n#pragma GCC visibility push(hidden)\n"
+    'char is_known[__builtin_strcmp(LUA_RELEASE, "Lua 5.1.5") ? -1 : 1];\n'
+    "void *__wrap_stdin, *__wrap_stdout, *__wrap_stderr, *__real_luaS_newlstr(void);\n"
+    "void *__wrap_luaS_newlstr(void) { return __real_luaS_newlstr(); }\n"
+    "lua_CFunction used[] = {luaopen_base, luaopen_string, luaopen_table, luaopen_math, luaopen_debug};"
+)
+"""Links only where kvservice/scripting/lua_strings.h can replace how Lua hashes strings."""
 NGHTTP2: Final = Library(
     "libnghttp2-dev",
     ("libnghttp2",),
@@ -128,6 +139,10 @@ def make_plan() -> Plan:
         library: next((flags for flags in _candidates(library) if _builds(library.program, flags)), None)
         for library in libraries
     }
+    if (shared := found[LUA]) is not None:
+        static = [f"-l:lib{flag[2:]}.a" if flag.startswith("-llua") else flag for flag in shared]
+        static += STATIC_LUA_FLAGS.split()
+        found[LUA] = static if _builds(STATIC_LUA_PROGRAM, static) else shared
     flags = {
         name: [flag for library in needed for flag in found[library] or ()]
         for name, needed in MODULES.items()

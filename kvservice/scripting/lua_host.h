@@ -7,9 +7,11 @@
 
 #include "lua_limits.h"
 
+#include "lua_binary.h"
 #include "lua_codecs.h"
 #include "lua_library.h"
 #include "lua_patterns.h"
+#include "lua_strings.h"
 
 #ifdef __GLIBC__
 #include <malloc.h>
@@ -346,7 +348,7 @@ static void push_host_table(lua_State *L, Host *host) {
     static const luaL_Reg functions[] = {
         {"call", redis_call},    {"pcall", redis_pcall},       {"set_protocol", set_protocol},
         {"loadstring", load_string}, {"json_functions", json_functions}, {"msgpack_pack", msgpack_pack},
-        {"msgpack_unpack", msgpack_unpack}, {NULL, NULL},
+        {"msgpack_unpack", msgpack_unpack}, {"struct_functions", struct_functions}, {NULL, NULL},
     };
     static const luaL_Reg pattern_functions[] = {
         {"find", string_find}, {"match", string_match}, {"gmatch", string_gmatch}, {"gfind", string_gmatch},
@@ -364,6 +366,10 @@ static void push_host_table(lua_State *L, Host *host) {
     lua_setfield(L, table, "xpcall");
     lua_newtable(L);
     lua_setfield(L, table, "read_only");
+
+    lua_newtable(L);
+    luaL_register(L, NULL, BIT_FUNCTIONS);
+    lua_setfield(L, table, "bit");
 
     lua_newtable(L);
     luaL_register(L, NULL, pattern_functions);
@@ -527,9 +533,7 @@ static int host_close(Host *host, PyObject *pause) {
     lua_close(L);
 #ifdef __GLIBC__
     /* Keys are not stored in these blocks, so they would stay resident without being used again. */
-#ifdef __GLIBC__
     if (is_large) malloc_trim(0);
-#endif
 #endif
     return reraise(host);
 }

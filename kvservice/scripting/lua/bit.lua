@@ -1,4 +1,4 @@
--- Operations on integers of 32 bits, as the library BitOp has them.
+-- Operations on integers of 32 bits, as the library BitOp has them. The compiled host uses lua_binary.h instead.
 
 local error, select, type, tonumber = error, select, type, tonumber
 local floor, frexp, abs, format, sub = math.floor, math.frexp, math.abs, string.format, string.sub

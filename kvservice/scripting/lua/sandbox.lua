@@ -30,7 +30,7 @@ end
 
 local binary = run_file('binary')
 local cmsgpack = run_file('cmsgpack', binary, host.msgpack_pack, host.msgpack_unpack)
-local struct, bit = run_file('struct', binary), run_file('bit')
+local struct, bit = run_file('struct', binary, host.struct_functions), host.bit or run_file('bit')
 local version = sources.version
 
 -- cjson.new runs this file again, when the real globals are gone.
@@ -561,6 +561,8 @@ end
 -- What the library that is being loaded has registered: name, callback, description and flags of each, by
 -- position and by name. Else nil.
 local registered
+-- The name of the function that is being called, if any. The others were checked when the library was loaded.
+local called
 
 local function register(name, callback, description, flags)
   if find(name, '^[%w_]+$') == nil then
@@ -626,6 +628,8 @@ function redis_while_loading.register_function(...)
   local count, name, callback = select('#', ...), ...
   if not registered then
     raise('redis.register_function can only be called on FUNCTION LOAD command')
+  elseif called and called ~= (type(name) == 'table' and (rawget(name, 'function_name') or called) or name) then
+    return
   elseif count == 1 then
     return register_named(name)
   elseif count ~= 2 then
@@ -647,8 +651,8 @@ local strict_environment = shared({redis = strict_redis, server = strict_redis},
 redis_while_loading = shared(joined(redis_while_loading, REPLICATION_FLAGS), missing_global)
 
 -- Returns true and what the library has registered, or false and its error.
-local function register_all(library)
-  registered = {}
+local function register_all(library, only)
+  registered, called = {}, only
   function_globals.redis, function_globals.server = redis_while_loading, redis_while_loading
   local ok, problem = xpcall(library, on_error)
   function_globals.redis, function_globals.server = redis_of_functions, redis_of_functions
@@ -682,7 +686,7 @@ end
 -- The library is loaded anew, so that its variables begin alike on every node and after every start.
 local function run_function(number, name, seed, keys, arguments)
   begin(seed)
-  local ok, functions = register_all(compiled_sources[number])
+  local ok, functions = register_all(compiled_sources[number], name)
   if not ok then
     return finish(ok, functions)
   end

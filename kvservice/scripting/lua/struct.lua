@@ -1,6 +1,7 @@
 -- Binary structures as the library struct 0.2 packs and unpacks them; sizes are those of x86-64.
 
-local binary = ...
+-- The compiled host gives `with_fast_paths`, which puts a C function in front of pack and unpack (lua_binary.h).
+local binary, with_fast_paths = ...
 local error, type, select, pcall, tonumber, tostring, unpack = error, type, select, pcall, tonumber, tostring, unpack
 local find, match, rep, reverse, sub = string.find, string.match, string.rep, string.reverse, string.sub
 local concat, floor, ceil, frexp = table.concat, math.floor, math.ceil, math.frexp
@@ -16,9 +17,9 @@ local function fail(position, name, reason)
 end
 
 -- Errors name the line of the script, and no line of ours.
-local function settled(ok, ...)
+local function settled(level, ok, ...)
   if not ok then
-    error((...), 3)
+    error((...), level)
   end
   return ...
 end
@@ -192,16 +193,22 @@ local function size(format)
   end)
 end
 
+local LEVEL_OF_SCRIPT = with_fast_paths and 4 or 3
+
 function struct.pack(...)
-  return settled(pcall(pack, ...))
+  return settled(LEVEL_OF_SCRIPT, pcall(pack, ...))
 end
 
 function struct.unpack(...)
-  return settled(pcall(read, ...))
+  return settled(LEVEL_OF_SCRIPT, pcall(read, ...))
 end
 
 function struct.size(...)
-  return settled(pcall(size, ...))
+  return settled(3, pcall(size, ...))
+end
+
+if with_fast_paths then
+  struct.pack, struct.unpack = with_fast_paths(struct.pack, struct.unpack)
 end
 
 return struct

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import struct
 
 import pytest
 from lupa.lua51 import LuaRuntime
 
+from compiled_modules import make_plan
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import (
     NULL_ARRAY,
@@ -265,3 +267,64 @@ def test_replies_are_converted_alike_in_both_directions(engines):
             exactly(evaluate(engine, source, protocol, call=lambda *_, reply=reply: reply)) for engine in engines
         )
         assert compiled == with_lupa, (reply, protocol)
+
+
+OPERANDS = ["0", "1", "-1", "7", "31", "32", "-33", "2.5", "-3.5", "255", "2^31", "-2^31", "2^32+5", "2^53", "-2^63"]
+OPERANDS += ["2^63", "1e30", "1e300", "1/0", "0x12345678", "1e-42", "'12'"]
+
+
+def test_bit_operations_agree(engines):
+    chance = random.Random(4)
+    for name in ("band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "tobit", "bnot", "bswap", "tohex"):
+        calls = [f"bit.{name}({', '.join(chance.choices(OPERANDS, k=chance.choice([2, 2, 3])))})" for _ in range(150)]
+        source = SHOW + "return {" + ", ".join(f"all({call})" for call in [*calls, "bit.tohex(-2)"]) + "}"
+        compiled, in_lua = (evaluate(engine, source) for engine in engines)
+        assert dict(zip(calls, compiled, strict=False)) == dict(zip(calls, in_lua, strict=False))
+
+
+def test_structures_agree(engines):
+    chance, packed_count = random.Random(5), 0
+    options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
+    options += ["i9", "i0", "!4", "?"]
+    for _ in range(3000):
+        chosen = chance.choices(options, k=chance.randrange(5))
+        texts = ["'ab'", "'abcd'", "''", "'a\\0b'", "5"]
+        letters = re.sub(r"[^a-zA-Z]|x", "", "".join(chosen))
+        values = [chance.choice(texts if letter in "sc" else [*OPERANDS, "2", "nil"]) for letter in letters]
+        data = chance.choice([chance.randbytes(chance.randrange(30)), bytes(chance.choices(b"\0\2\xff", k=30))])
+        source = f"""{SHOW} local format = ARGV[1] return {{
+          try(function() return all(struct.pack({", ".join(["format", *values])})) end),
+          try(function() return all(struct.unpack(format, ARGV[2], {chance.choice(["nil", "nil", 0, 2, 31, 99])})) end),
+        }}"""
+        compiled, in_lua = (evaluate(engine, source, "".join(chosen).encode(), data) for engine in engines)
+        assert compiled == in_lua, (source[len(SHOW) :], chosen, data)
+        packed_count += b"1=true" in compiled[0]
+    assert packed_count > 1500
+
+
+@pytest.mark.parametrize("size", [100, 3000])
+def test_long_strings_that_differ_in_a_few_bytes_have_different_hashes(size):
+    """`pairs` lists keys that share a hash in the reverse of the order in which they were added."""
+    if "-DREDAN_STATIC_LUA" not in make_plan().flags.get("kvservice.scripting.host_compiled", []):
+        pytest.skip("needs the static library of Lua 5.1.5")
+    source = f"""
+        local set, previous, reversed = {{}}, 0, 0
+        for n = 100, 163 do set[('a'):rep({size}) .. n % 100 + 10 .. 'a'] = n end
+        for _, n in pairs(set) do previous, reversed = n, reversed + (n == previous - 1 and 1 or 0) end
+        return reversed"""
+    compiled, stock = (evaluate(engine_with(host), source) for host in HOSTS)
+    assert compiled < 15 < 25 < stock
+
+
+def test_long_strings_stay_unique_while_garbage_is_collected():
+    source = """
+        local kept, padding = {}, ('x'):rep(ARGV[1])
+        for step = 1, 60000 do
+          local n = step * 7919 % 3001
+          local text = padding .. n
+          if kept[n % 50] and kept[n % 50][1] == n and kept[n % 50][2] ~= text then return step end
+          if step % 3 == 0 then kept[n % 50] = {n, text} end
+          if text:sub(#padding + 1) ~= tostring(n) or text ~= padding .. n then return step end
+        end
+        return 0"""
+    assert [evaluate(engine_with("compiled"), source, size) for size in (b"29", b"254", b"700")] == [0] * 3
