@@ -39,6 +39,7 @@ class LongReply(DeferredReply):
 
     def __init__(self, kind: type, pieces: Pieces, cursor: bytes | None = None) -> None:
         self.kind = kind
+        """One of KINDS, or ``bytes`` for a reply that is the only element."""
         self.pieces = pieces
         self.cursor = cursor
         """If set, the reply is [cursor, elements], as for SCAN."""
@@ -60,6 +61,9 @@ class LongReply(DeferredReply):
 
     def shaped(self, elements: Iterable[Reply]) -> Reply:
         """Return the reply that has these elements."""
+        if self.kind is bytes:
+            [only] = elements
+            return only
         if self.kind is dict:
             in_turn = iter(elements)
             return dict(zip(in_turn, in_turn, strict=True))

@@ -32,6 +32,8 @@ def made_for(session: Session, reply: LongReply) -> Making:
     """Return a generator that builds the reply for a session, one piece per step."""
     if reply.kind is int:
         return _counted(reply)
+    if reply.kind is bytes:
+        return _values(reply)
     if takes_resp(session):
         return _encoded(reply, session.protocol)
     return _packed(reply) if session.kind == "remote" and not reply.is_heavy else _values(reply)

@@ -25,7 +25,7 @@ from kvservice.commands.hashes.random_fields import Pairs, picked_live, takes_lo
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import HASH
 from kvservice.keyspace.live_fields import LiveFields, count_live
-from kvservice.keyspace.pausing import paced, sum_in_pieces
+from kvservice.keyspace.pausing import sum_in_pieces
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, PairsReply, Reply
 from kvservice.protocol.table import Args
@@ -274,9 +274,10 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
 
 
 def _one_live(ctx: Context, view: LiveFields) -> Reply:
+    random_source = ctx.read_random_source
     if takes_long(view, 1):
-        ctx.expect(len(view))
-    picks = [field for pairs in paced(picked_live(ctx.read_random_source, view, 1)) for field, _value in pairs]
+        return later(bytes, view, lambda copy: map(_names, picked_live(random_source, copy, 1)))
+    picks = [field for pairs in picked_live(random_source, view, 1) for field, _value in pairs]
     return picks[0] if picks else None
 
 

@@ -24,7 +24,7 @@ from kvservice.keyspace.values import cost_of
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, SizeOf, unknown_command
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, unknown_command
 from kvservice.protocol.unsupported_types import unsupported_type
 from kvservice.settings.config import Config
 from kvservice.state_machine.draft import Draft
@@ -257,7 +257,7 @@ class ScriptCommands:
         started_ns = perf_counter_ns()
         if spec.is_write:
             if spec.sizes_after is not None and spec.deny_oom:
-                self._count_growth(spec.sizes_after, args, is_string=spec.check_growth is not None)
+                self._count_growth(spec, args)
             reply = draft.write(spec, args, size_bytes)
             if draft.size_bytes > self._written_bytes_max:
                 raise NoRoom(TooMuchWritten())
@@ -291,11 +291,10 @@ class ScriptCommands:
             return ErrorReply(error)
         return OK
 
-    def _count_growth(
-        self, sizes_after: Callable[[Args, SizeOf], dict[bytes, int]], args: Args, *, is_string: bool
-    ) -> None:
+    def _count_growth(self, spec: CommandSpec, args: Args) -> None:
         """Count the memory that a write is about to add, here and then on every node. Raise NoRoom."""
-        db = self._draft.context.db
+        db, sizes_after = self._draft.context.db, spec.sizes_after
+        assert sizes_after is not None
 
         def size_at(key: bytes) -> int:
             value = db.get(key)
@@ -308,7 +307,8 @@ class ScriptCommands:
         if more_bytes > 0:
             added_bytes, largest_bytes = self.added_bytes + more_bytes, max(self._largest_bytes, more_bytes)
             stored_bytes = self._draft.journal.added_bytes
-            refusal = self._host.refusal_of_growth(added_bytes, largest_bytes, more_bytes * is_string, stored_bytes)
+            string_bytes = 0 if spec.check_growth is None else more_bytes
+            refusal = self._host.refusal_of_growth(added_bytes, largest_bytes, string_bytes, stored_bytes)
             if refusal is not None:
                 raise NoRoom(refusal)
             self.added_bytes, self._largest_bytes = added_bytes, largest_bytes

@@ -107,7 +107,7 @@ cdef class PlainCalls:
         cdef long long started_ns = now_ns()
         if plain.is_write:
             if plain.sizes_after is not None:
-                commands._count_growth(plain.sizes_after, args)
+                commands._count_growth(plain.spec, args)
             reply = self.write(plain, args, size_bytes)
             if self.draft.size_bytes > commands._written_bytes_max:
                 commands.check_written()

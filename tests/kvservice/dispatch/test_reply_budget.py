@@ -107,7 +107,7 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
     def exhausted(_value):
         raise MemoryError
 
-    monkeypatch.setattr("kvservice.commands.strings.strings.text_of", exhausted)
+    monkeypatch.setattr("kvservice.commands.base.lookup.text_of", exhausted)
     first, read, last = bench.run(bench.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 

@@ -205,10 +205,10 @@ def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
     source.do("REDAN.ONCE", "id", "INCR", "{a}number")
     before, frames_of_slot = source.content(), parcels._frames_of_slot
 
-    def fail_in_the_last_database(db, slot, keys):
+    def fail_in_the_last_database(db, slot, keys, level):
         if db.index == 5:
             raise KeyError(keys[0])
-        return frames_of_slot(db, slot, keys)
+        return frames_of_slot(db, slot, keys, level)
 
     with patch.object(parcels, "_frames_of_slot", fail_in_the_last_database), pytest.raises(KeyError):
         parcels.pack(source.machine.context, [SLOT], None, is_first=True)

@@ -276,3 +276,17 @@ def test_an_entry_with_very_long_keys_stays_small_enough_to_replicate(bench):
     pass_time(bench, START_MS + 5 + 4 * PAUSE_MS)
     assert stored_fields(bench) == 0
     assert max(map(len, bench.payloads()[before:])) <= NAMES_BYTES_MAX
+
+
+def test_others_are_served_while_a_random_field_is_sought_among_expired_ones():
+    bench = on_the_clock_of_its_node(pausing_bench())
+    bench.stats.is_expiring_actively = False
+    bench.send(bench.peer(), "HSET h lasting v", f"HSETEX h PX 50 {many(6000)}")
+    finish(bench)
+    bench.node.now_ms += 50
+    at_once(bench, "SET time passes")
+    peer = bench.peer()
+    bench.send(peer, "HRANDFIELD h")
+    assert (at_once(bench, "HDEL h lasting", "HLEN h"), peer.replies) == ([1, 0], [])
+    finish(bench)
+    assert peer.taken() == [b"lasting"]
