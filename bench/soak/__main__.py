@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from statistics import median
 from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Final
@@ -34,6 +35,7 @@ CHART_SETTINGS: Final = (
 )
 MEMORY_LIMIT_MIB: Final = 1024
 """The chart's limit, which is the twice ``maxmemory`` of docs/sizing.md."""
+BAND: Final = 0.1
 JOBS_PER_SECOND: Final = 50
 SAMPLE_SECONDS: Final = 1.0
 WARM_UP_SHARE: Final = 1 / 8
@@ -120,7 +122,11 @@ class Soak:
         yield from growth_in(settled)
         for node in self._cluster.numbers:
             memory = [each.memory_mib for each in settled if each.node == node]
-            print(f"node {node}: {min(memory):.0f} to {max(memory):.0f} MiB after the warm-up")
+            print(
+                f"node {node}: {min(memory):.0f} to {max(memory):.0f} MiB after the warm-up, median {median(memory):.0f}"
+            )
+            if not (1 - BAND) * median(memory) <= min(memory) <= max(memory) <= (1 + BAND) * median(memory):
+                yield f"the memory of node {node} has not stayed within {BAND:.0%} of its median"
             if max(memory) > MEMORY_LIMIT_MIB:
                 yield f"node {node} has exceeded {MEMORY_LIMIT_MIB} MiB"
             lines = (self._cluster.folder / f"log{node}").read_text(errors="replace").splitlines()

@@ -276,7 +276,7 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
 def _one_live(ctx: Context, view: LiveFields) -> Reply:
     random_source = ctx.read_random_source
     if takes_long(view, 1):
-        return later(bytes, view, lambda copy: map(_names, picked_live(random_source, copy, 1)))
+        return later(bytes, view, lambda copy: map(_names, picked_live(random_source, copy, 1)))  # type: ignore[type-var]
     picks = [field for pairs in picked_live(random_source, view, 1) for field, _value in pairs]
     return picks[0] if picks else None
 
