@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from statistics import median
 from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Final
@@ -21,7 +20,7 @@ from bench.lib.clusters import RedanCluster
 from bench.lib.report import ROOT, TOOLS
 from bench.lib.resp_client import RespClient
 from bench.soak import loads
-from bench.soak.samples import Sample, growth_in, picture, sample
+from bench.soak.samples import GROWTH_MAX, Sample, growth_in, picture, sample
 
 CHART_SETTINGS: Final = (
     "--maxmemory",
@@ -35,7 +34,6 @@ CHART_SETTINGS: Final = (
 )
 MEMORY_LIMIT_MIB: Final = 1024
 """The chart's limit, which is the twice ``maxmemory`` of docs/sizing.md."""
-BAND: Final = 0.1
 JOBS_PER_SECOND: Final = 50
 SAMPLE_SECONDS: Final = 1.0
 WARM_UP_SHARE: Final = 1 / 8
@@ -52,6 +50,8 @@ class Soak:
         self._cluster = cluster
         self._seconds = seconds
         self._began_s = monotonic()
+        self._restarts: list[tuple[int, float]] = []
+        """Each restarted node, with the seconds since the run began."""
 
     def measure(self, stopped: Event) -> None:
         """Take samples until stopped."""
@@ -111,9 +111,15 @@ class Soak:
         self._cluster.hand_over(leader, (leader + 1) % 3)
 
     def _restart(self, node: int) -> None:
+        self._restarts.append((node, monotonic() - self._began_s))
         self._cluster.kill(node)
         self._cluster.start_node(node)
         self._cluster.wait_until_whole()
+
+    def _is_warming_up(self, taken: Sample) -> bool:
+        """Return whether a node has restarted shortly before a sample. A new process is smaller for a while."""
+        since = [taken.seconds - seconds for node, seconds in self._restarts if node == taken.node]
+        return any(0 <= seconds < WARM_UP_SHARE * self._seconds for seconds in since)
 
     def judge(self) -> Iterator[str]:
         """Yield what is wrong with the samples and the logs."""
@@ -121,12 +127,13 @@ class Soak:
         yield from growth_in([each for each in settled if each.seconds <= self._seconds / 2])
         yield from growth_in(settled)
         for node in self._cluster.numbers:
-            memory = [each.memory_mib for each in settled if each.node == node]
-            print(
-                f"node {node}: {min(memory):.0f} to {max(memory):.0f} MiB after the warm-up, median {median(memory):.0f}"
-            )
-            if not (1 - BAND) * median(memory) <= min(memory) <= max(memory) <= (1 + BAND) * median(memory):
-                yield f"the memory of node {node} has not stayed within {BAND:.0%} of its median"
+            own = [each for each in settled if each.node == node]
+            memory = [each.memory_mib for each in own]
+            warm = [each.memory_mib for each in own if not self._is_warming_up(each)]
+            lowest = f"{min(memory):.0f} after a restart"
+            print(f"node {node}: {min(warm):.0f} to {max(memory):.0f} MiB after the warm-up, and at least {lowest}")
+            if max(memory) > GROWTH_MAX * min(warm):
+                yield f"the memory of node {node} has varied by more than {GROWTH_MAX - 1:.0%}"
             if max(memory) > MEMORY_LIMIT_MIB:
                 yield f"node {node} has exceeded {MEMORY_LIMIT_MIB} MiB"
             lines = (self._cluster.folder / f"log{node}").read_text(errors="replace").splitlines()
