@@ -9,7 +9,7 @@ the first version that can. A cluster uses it only once every member has announc
 3. Commands and options that came after Redis 7.2, and corrections to what some entries do and return. Entries from
    before this level replay as they did then.
 4. The number of databases as replicated state, pops that are offered to another shard, the scripts in every parcel,
-   and further corrections.
+   long strings in pieces in snapshots and parcels, and further corrections.
 """
 
 from typing import Final
