@@ -1,4 +1,7 @@
-"""A command's function is called in ``Machine.call`` and in its compiled counterpart, and nowhere else."""
+"""A command's function is called in ``Machine.call`` and in its compiled counterpart, and nowhere else.
+
+Likewise, only ``Session`` changes its count of pending submissions.
+"""
 
 import ast
 import re
@@ -12,7 +15,6 @@ FUNCTIONS = {"run", "start", "begin"}
 """The fields of a CommandSpec that hold the command's function, or a variant of it."""
 SPEC = re.compile(r"spec|leaf\(|by_name|subcommands|\.find(_any)?\(|\.named\(")
 """Expressions that yield a CommandSpec."""
-EXEMPT = ("dispatch/forwarding/",)
 WRAPPERS = {
     "commands/base/sliced_reads.py:sliced",
     "commands/fast_cases.py:with_fast_cases",
@@ -50,7 +52,7 @@ def names_of_specs(scope: ast.AST) -> set[str]:
 def sources(*suffixes: str) -> Iterator[tuple[str, str]]:
     for path in PACKAGE.rglob("*"):
         name = path.relative_to(PACKAGE).as_posix()
-        if path.suffix in suffixes and not name.startswith(EXEMPT):
+        if path.suffix in suffixes:
             yield name, path.read_text(encoding="utf-8")
 
 
@@ -80,3 +82,8 @@ def test_compiled_code_calls_a_command_in_one_place() -> None:
 )
 def test_another_call_site_is_found(body: str, expected: list[str]) -> None:
     assert list(uses(ast.parse(f"def f(given: CommandSpec): {body}"))) == expected
+
+
+def test_only_the_session_changes_its_pending_count() -> None:
+    change = re.compile(r"(?:session|caller)\.pending [-+]?= |self\.pending [-+]= ")
+    assert {name for name, text in sources(".py", ".pyx", ".pxi") if change.search(text)} == {"protocol/session.py"}

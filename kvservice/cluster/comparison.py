@@ -150,7 +150,7 @@ class Comparison:
             question = msgpack.decode(content, type=Question)
         except DecodeError:
             return b""
-        if self._is_walking or self._replica.runner.follow is not None or len(question.buckets) > BUCKETS:
+        if self._is_walking or len(question.buckets) > BUCKETS:
             return b""
         self._is_walking = True
         walk = _Walk(self._replica, question)
@@ -169,15 +169,14 @@ class Comparison:
                 walk.begin()
 
         idle_s = monotonic() + min(question.lead_ms, LEADS_MS[-1]) / 1000 + IDLE_SECONDS
-        runner.follow = before
+        runner.before_entry.append(before)
         try:
             while not walk.has_begun and (now_s := monotonic()) < idle_s + BEHIND_SECONDS:
                 if now_s >= idle_s and not (node.lag_entries or node.is_restoring or runner.machine.is_paused):
                     walk.begin()
                 await asyncio.sleep(POLL_SECONDS)
         finally:
-            if runner.follow is before:
-                runner.follow = None
+            runner.before_entry.remove(before)
 
 
 class _Walk:

@@ -101,7 +101,7 @@ class Containment:
         """No write after this index was acknowledged here, whether as a follower or in an earlier run."""
         self._has_answered = False
         """Whether a write was acknowledged since ``_answered_index`` was last updated."""
-        replica.runner.on_write_answered = self._write_answered
+        replica.runner.on_write_answered.append(self._write_answered)
         if found.is_contained:
             self._begin("it differed before the restart")
 

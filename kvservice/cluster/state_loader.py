@@ -124,7 +124,7 @@ class StateLoader:
         snapshots.last_index = replica.machine.index
         replica.runner.wall_clock_ms = node.log_time.now_ms
         replica.runner.on_configuration.append(self._configuration_changed)
-        replica.runner.on_restore = self._restore
+        replica.runner.on_restore.append(self._restore)
         self.containment = Containment(
             replica,
             node,

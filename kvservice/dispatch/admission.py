@@ -27,9 +27,6 @@ CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
 ALONE_BYTES_MAX: Final = 960 * 1024 * 1024
 """Longest command on a single voter. A member that joins later must receive it in one message of at most 1 GiB."""
 
-QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Writes are refused while more than this waits for the disk: two seconds of a disk that writes 128 MB/s."""
-
 
 def _given(_context: object, args: list[Reply]) -> Reply:
     return args[0]

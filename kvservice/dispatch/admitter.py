@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import (
     ANSWERED,
-    QUEUED_BYTES_MAX,
     answered,
     length_of,
     missing_database,
@@ -43,9 +42,17 @@ class Admitter:
     def __init__(self, replica: Replica, watches: ClientWatches, monitors: Monitors) -> None:
         self._replica = replica
         self._watches = watches
-        self.transactions = Transactions(replica, watches, monitors, self.refusal_of)
+        self._status, self._pauses, self._monitoring = replica.status, replica.pauses, monitors.sessions
+        self.transactions = Transactions(replica, watches, monitors, self.refusal_of, self.needs_admission)
         self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = lambda _spec, _args: None
         """Returns Moved for a command of the cluster port whose slot is on another shard."""
+
+    def needs_admission(self) -> bool:
+        """Return whether the node's state may refuse, hold or show any command, so that none may skip ``admit``; hot.
+
+        Every fast path asks here, and then checks only the session and the command itself.
+        """
+        return self._status.refusal is not None or self._pauses.is_paused or bool(self._monitoring)
 
     def admit(self, session: Session, args: Args) -> tuple[CommandSpec, Args]:
         """Return the spec and the arguments to run: the command's own, or ``ANSWERED`` if its reply is known now."""
@@ -105,7 +112,7 @@ class Admitter:
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
-        if error is None and spec.is_write and status.node.bytes_pending > QUEUED_BYTES_MAX:
+        if error is None and spec.is_write and status.is_log_behind():
             # Backpressure: writes arrive faster than the log commits them.
             error = Overloaded()
         if error is None and spec.is_write and not replica.router.is_forwarding:

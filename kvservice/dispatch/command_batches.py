@@ -71,7 +71,7 @@ class CommandBatchRunner:
             self._count_batch(batch, started_ns)
             for session, text in rest:
                 # The commands may pause, and whatever the client sends meanwhile must run after them.
-                session.pending += 1
+                session.add_pending()
                 counted.append(session)
                 self._run_in_python(session, text, batch)
             if batch.answers:
@@ -124,7 +124,7 @@ class CommandBatchRunner:
         """End the batch for the clients that counted it as pending; return those that can be released."""
         released: list[Session] = []
         for session in counted:
-            session.pending -= 1
+            session.remove_pending()
             session.deliver([])
             if session.held and not session.pending:
                 released.append(session)

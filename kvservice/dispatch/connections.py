@@ -18,7 +18,7 @@ from itertools import chain
 from time import perf_counter_ns
 from typing import Protocol
 
-from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
+from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, CommandBatch
 from kvservice.dispatch.clients.monitors import Monitors
@@ -88,6 +88,7 @@ class Connections:
         self._machine, self._status, self._router, self._runner = machine, status, replica.router, replica.runner
         self._pauses, self._admitted_writes = replica.pauses, replica.admitted_writes
         self._monitoring = self.monitors.sessions
+        self._needs_admission = self._admitter.needs_admission
         self._by_name = replica.table.by_name
         self._enqueue, self._reserve = replica.router.enqueue, replica.reserve
         self._is_stale = replica.runner.is_stale
@@ -142,9 +143,7 @@ class Connections:
             or not spec.takes_fast_path
             or not spec.arity_min <= len(args) <= spec.fast_path_args_max
             # The node refuses, holds or shows commands, or not every member knows this one yet.
-            or status.refusal is not None
-            or self._pauses.is_paused
-            or self._monitoring
+            or self._needs_admission()
             or (spec.level != OLDEST_LEVEL and spec.level > self._machine.level)
             or (spec.find_level is not None and self._has_too_new_options(spec.find_level, commands))
             # The session is unauthenticated, limited by ACL rules, inside MULTI, subscribed, or tracking keys.
@@ -170,7 +169,7 @@ class Connections:
                 self.hold(session, commands)
             elif (
                 # The disk is behind, or memory is short: the writes may have to be refused or to wait.
-                status.node.bytes_pending > QUEUED_BYTES_MAX
+                status.is_log_behind()
                 or (status.maxmemory and spec.deny_oom and not self._reserve(len(raw) + len(commands) * COMMAND_BYTES))
                 # Its growth depends on the sizes of keys, which writes that are not applied yet may change.
                 or (spec.sizes_after is not None and self._admitted_writes.size_bytes)
@@ -221,14 +220,12 @@ class Connections:
         if (
             (session.pending and not self._router.has_only_scripts(session))
             or not session.takes_fast_path
-            or self._status.refusal is not None
-            or self._pauses.is_paused
-            or self._monitoring
+            or self._needs_admission()
             or spec.level > self._machine.level
             or (len(commands) > 1 and not are_alike(commands))
             or not spec.arity_min <= len(commands[0]) <= spec.fast_path_args_max
             or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > self._short_bytes
-            or self._status.node.bytes_pending > QUEUED_BYTES_MAX
+            or self._status.is_log_behind()
         ):
             return False
         session.last_command = spec.name
@@ -240,12 +237,7 @@ class Connections:
     @property
     def checks_each_command(self) -> bool:
         """Whether commands must be taken one by one, because each may be refused, held, timed or shown by MONITOR."""
-        return (
-            self._status.refusal is not None
-            or self._pauses.is_paused
-            or self._runner.is_timing_each
-            or bool(self._monitoring)
-        )
+        return self._needs_admission() or self._runner.is_timing_each
 
     def may_use_fast_path(self) -> tuple[bool, bool, bool]:
         """Return what the compiled front may do now: read at once, batch reads for a round, and batch writes."""
@@ -254,7 +246,7 @@ class Connections:
         node = self._status.node
         is_local = self._router.sends_batches() if self._router.is_forwarding else node.is_leader
         at_once = self._is_stale or node.reads_at_once
-        return at_once, is_local and not at_once, is_local and node.bytes_pending <= QUEUED_BYTES_MAX
+        return at_once, is_local and not at_once, is_local and not self._status.is_log_behind()
 
     def submit_command_batch(self, batch: CommandBatch) -> None:
         """Take the fast-path writes that the compiled front has collected from many sessions; hot."""
@@ -263,7 +255,7 @@ class Connections:
             return
         # Memory is short, so each session's writes are admitted separately.
         for session, text in batch.unfold():
-            session.pending -= 1
+            session.remove_pending()
             self.submit(session, list(decode_commands(text)), None)
 
     # -- the general path ---------------------------------------------------------------------------------------------

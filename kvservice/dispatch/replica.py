@@ -109,7 +109,10 @@ class Replica:
         )
         self.forwarder.origin = ids.incarnation
         self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
-        status.on_leader_change.append(SentCalls(runner, self.forwarder).look_at_level)
+        sent_calls = SentCalls(runner, self.forwarder)
+        runner.subscribe(router, sent_calls.apply)
+        runner.on_restore.append(lambda _snapshot: self.forwarder.log_skipped())
+        status.on_leader_change.append(sent_calls.look_at_level)
         self.speculator = Speculator(
             machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
         )
@@ -187,9 +190,9 @@ class Replica:
             self.router.read(call)
         else:
             # A long read answers in a later turn, and so must count as pending before it begins.
-            session.pending += 1
+            session.add_pending()
             if not self.runner.begin_long(call):
-                session.pending -= 1
+                session.remove_pending()
                 self.finish_reads(call, self.runner.read_call(call))
 
     def finish_reads(self, call: Call, replies: list[Reply]) -> None:
@@ -236,7 +239,7 @@ class Replica:
 
     def _take_over_locally(self, call: Call) -> None:
         """Run a call that was waiting in the forwarder when this node became the leader."""
-        call.session.pending -= 1
+        call.session.remove_pending()
         self.router.take_over(self.connections.admit_as_leader(call))
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
@@ -262,7 +265,7 @@ class Replica:
         """Hold commands while a long entry is half applied, and send the replies that it has produced so far."""
         self.pauses.begin_entry()
         self.forwarder.batches.retry_reads()
-        self.runner.on_answered()
+        self.runner.answered()
 
     def _entry_ended(self) -> None:
         """Resume the held sessions, but only after catching up: other nodes may have answered from later entries."""

@@ -116,7 +116,6 @@ class Router:
         """The unanswered batches that contain command batches."""
         self.scripts = ScriptScheduler(runner, self, timers)
         """Calls with scripts run separately, between two entries."""
-        runner.subscribe(self)
         self._sent.subscribe(self)
 
     @property
@@ -161,7 +160,7 @@ class Router:
         if batch is not None and 0 < batch.payload_bytes + batch.forwarded_bytes > ENTRY_BYTES_MAX - len(payload):
             self._propose(batch)
         session = call.session
-        session.pending += 1
+        session.add_pending()
         session.lane = self._lane
         if self.is_forwarding and (
             not self._may_batch_on_follower(session) or needs_check_by_leader(call, self._runner.machine.table)
@@ -180,7 +179,7 @@ class Router:
 
     def enqueue_scripts(self, call: Call) -> None:
         """Queue a call with scripts, or forward it. Until it is answered, the session may send only more scripts."""
-        call.session.pending += 1
+        call.session.add_pending()
         # Other commands of the call might be retried without its scripts, and later scripts would overtake them.
         call.session.lane = -self._lane if call.has_only_scripts else NO_LANE
         if self.is_forwarding:
@@ -191,7 +190,7 @@ class Router:
     def ask_leader(self, call: Call) -> None:
         """Have the leader answer the only call of a session, whichever node that is."""
         if self.is_forwarding:
-            call.session.pending += 1
+            call.session.add_pending()
             self._forward(call, b"")
         else:
             self.enqueue(call, b"")
@@ -284,16 +283,16 @@ class Router:
             # They are reads. Rounds end in order, so these may join the next one.
         elif self.is_forwarding and not self._may_batch_on_follower(session):
             # Reads and writes share the stream to the leader, which keeps their order.
-            session.pending += 1
+            session.add_pending()
             session.lane = lane
             self.forwarder.take(call, raw)
             return True
         elif session.pending:
             # The reads must see the session's pending writes, so they run when an entry is applied, after them.
-            session.pending += 1
+            session.add_pending()
             self._batch_after_writes().calls.append(call)
             return True
-        session.pending += 1
+        session.add_pending()
         session.lane = lane + 1
         reads = self._reads or self._open_reads()
         reads.calls.append(call)
@@ -309,7 +308,7 @@ class Router:
 
     def wait_for_time(self, call: Call) -> None:
         """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
-        call.session.pending -= 1
+        call.session.remove_pending()
         self.enqueue(call, b"")
         call.session.lane = NO_LANE
 
@@ -549,7 +548,7 @@ class Router:
                 self._answer([call], ShuttingDown())
 
     def _give_back(self, session: Session) -> None:
-        session.pending -= 1
+        session.remove_pending()
         session.give_back()
         self._runner.settle(session)
 

@@ -96,24 +96,23 @@ class Runner:
         self._leader_ms = 0
         """While a follower runs a batch of reads, the leader's time. Otherwise 0."""
         self._router: BatchListener
-        self.on_answered: Callable[[], None] = lambda: None
+        self._apply_other: Callable[[Entry], None]
+        self.before_entry: list[Callable[[Entry], None]] = []
+        """Called before each entry is applied."""
+        self.on_answered: list[Callable[[], None]] = []
         """Called when the replies of an entry or a ReadIndex round have been delivered."""
         self.on_configuration: list[Callable[[Configuration], None]] = []
-        self.on_restore: Callable[[InstallSnapshot], None] = _unexpected
-        self.apply_other: Callable[[Entry], None] = self.replay
-        """Applies and ends an entry that this node did not propose (dispatch/forwarding/outcomes)."""
-        self.on_write_answered: Callable[[Call | None], None] = lambda _call: None
-        """Called when this node answers a write that another node proposed, perhaps from its own state. The argument
-        is the forwarded call, or None for a blocked client that was served (cluster/containment)."""
+        self.on_restore: list[Callable[[InstallSnapshot], None]] = []
+        self.on_write_answered: list[Callable[[Call | None], None]] = []
         self.intercept: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], bool] | None = None
         """With shards, is offered the arguments of ``deliver``, and returns True if it takes them (shards/unrouted)."""
-        self.on_skipped: Callable[[], None] = lambda: None
-        self.follow: Callable[[Entry], None] | None = None
-        """Called before each entry is applied, while a second keyspace is being kept up to date (snapshots/reload)."""
 
-    def subscribe(self, router: BatchListener) -> None:
-        """Report to the router from now on. It is built second, because it needs the runner."""
-        self._router = router
+    def subscribe(self, router: BatchListener, apply_other: Callable[[Entry], None]) -> None:
+        """Accept the collaborators that are built after the runner, because they need it.
+
+        ``apply_other`` applies and ends an entry that this node did not propose (dispatch/forwarding/outcomes).
+        """
+        self._router, self._apply_other = router, apply_other
 
     @property
     def is_timing_each(self) -> bool:
@@ -184,7 +183,7 @@ class Runner:
                 call = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self._router.wait_for_time(call)
         self._leader_ms = 0
-        self.on_answered()
+        self.answered()
         self._router.round_ended(batch)
 
     def begin_long(self, call: Call) -> bool:
@@ -195,8 +194,8 @@ class Runner:
 
     def apply(self, entry: Entry, batch: object | None) -> bool:
         """Apply a committed entry and answer its clients; return whether that continues in later turns."""
-        if self.follow is not None:
-            self.follow(entry)
+        for listener in self.before_entry:
+            listener(entry)
         if isinstance(batch, Batch):
             self._router.committed(batch)
         return self.long_entries.apply(partial(self._apply, entry, batch))
@@ -210,7 +209,7 @@ class Runner:
         self.running = None
         # Without a batch, another node or an earlier process proposed the entry, and only its payload is known.
         if batch is None:
-            self.apply_other(entry)
+            self._apply_other(entry)
             return
         assert isinstance(batch, Batch)
         released = self.run_batch(batch)
@@ -242,7 +241,7 @@ class Runner:
             # Encoding a huge reply would block the event loop later, whereas here it can pause.
             if self.long_entries.is_long:
                 encode_ahead(session, replies)
-            session.pending -= 1
+            session.remove_pending()
             # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
@@ -259,7 +258,7 @@ class Runner:
     def end_entry(self, batches: Sequence[Batch], released: list[Session]) -> None:
         """End an entry in which batches of this node have run, and resume the sessions that waited for them."""
         self.machine.end_entry()
-        self.on_answered()
+        self.answered()
         for batch in batches:
             # Free the commands now, while the clients read their replies, so that it does not delay their next ones.
             batch.calls.clear()
@@ -292,8 +291,8 @@ class Runner:
 
     def restore(self, snapshot: InstallSnapshot) -> None:
         """Replace the state by the leader's snapshot."""
-        self.on_skipped()
-        self.on_restore(snapshot)
+        for listener in self.on_restore:
+            listener(snapshot)
 
     # -- answering ----------------------------------------------------------------------------------------------------
 
@@ -305,7 +304,7 @@ class Runner:
     def answer(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that is counted as pending."""
         session = call.session
-        session.pending -= 1
+        session.remove_pending()
         if self.intercept is None or not self.intercept(session, call.specs, call.commands, replies):
             session.deliver(replies)
         self.settle(session)
@@ -327,7 +326,7 @@ class Runner:
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
         if call.has_writes or (call.has_scripts if call.spec is None else call.spec.is_script):
-            self.on_write_answered(call)
+            self.write_answered(call)
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
         for spec, args, reply in zip(call.specs, call.commands, replies, strict=True):
@@ -364,6 +363,19 @@ class Runner:
         for spec, reply in zip(specs, replies, strict=False):
             if type(reply) is ErrorReply:
                 self.stats.failed(spec, reply.cause)
+
+    def answered(self) -> None:
+        """Tell the listeners that replies have been delivered, so that they are sent; hot."""
+        for listener in self.on_answered:
+            listener()
+
+    def write_answered(self, call: Call | None) -> None:
+        """Note that this node answers a write that another node proposed, perhaps from its own state.
+
+        ``call`` is the forwarded call, or None for a batch or a blocked client (cluster/containment).
+        """
+        for listener in self.on_write_answered:
+            listener(call)
 
     def settle(self, session: Session) -> None:
         """Release a held session if it has nothing pending."""
@@ -427,7 +439,3 @@ class Runner:
     def _note_use(self, call: Call) -> None:
         if self.touch is not None:
             self.touch(call)
-
-
-def _unexpected(*_arguments: object) -> None:
-    raise AssertionError("the runner has no state loader")

@@ -6,12 +6,15 @@ Each part gets those that it needs in its constructor, so that none has to impor
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.errors import Loading, RedanError
 from kvservice.node.starting import StartingNode
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
+
+QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Writes are refused while more than this waits for the disk: two seconds of a disk that writes 128 MB/s."""
 
 
 class ReplicaStatus:
@@ -43,6 +46,10 @@ class ReplicaStatus:
         """
         self.on_removed: list[Callable[[bool], None]] = []
         """Called with False when this node learns that it was removed, and with True once a second from then on."""
+
+    def is_log_behind(self) -> bool:
+        """Return whether writes arrive faster than the log commits them, so that further ones are refused; hot."""
+        return self.node.bytes_pending > QUEUED_BYTES_MAX
 
 
 class Timers(NamedTuple):

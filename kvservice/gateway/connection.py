@@ -307,7 +307,7 @@ class Connection(Session, asyncio.Protocol):
 
     def add_pending_batches(self, count: int, is_round: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
-        self.pending += count
+        self.add_pending(count)
         self.lane = self._connections.replica.router.lane + is_round
 
     def deliver(self, replies: list[Reply]) -> None:

@@ -196,7 +196,7 @@ cdef class CommandBatch:
                 pop = <Pop>caller
                 if pop.caller is None:
                     self._front._hand_over_pop(pop.transport)
-                pop.caller.pending += 1
+                pop.caller.add_pending()
                 calls.append((pop.caller, pop.text))
                 at = self._ends[place]
                 continue

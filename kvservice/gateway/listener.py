@@ -77,7 +77,7 @@ class Listener:
         """The sockets of the cluster ports, until they listen."""
         self._opening: asyncio.Task[None] | None = None
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
-        connections.replica.runner.on_answered = self._flush
+        connections.replica.runner.on_answered.append(self._flush)
         connections.this_node.on_config_changed.append(self._config_changed)
         connections.replica.status.on_removed.append(self._removed)
         self._config_changed(frozenset())

@@ -127,7 +127,10 @@ class Session:
         self.last_name = b""
         """First word of the last command that was received, as the client wrote it."""
         self.pending = 0
-        """The number of submissions that await a commit, a ReadIndex round or the leader's response."""
+        """The number of submissions that await a commit, a ReadIndex round or the leader's response.
+
+        Only ``add_pending`` and ``remove_pending`` change it.
+        """
         self.away = 0
         """How many of those are being forwarded (dispatch/forwarding)."""
         self.lane = NO_LANE
@@ -170,6 +173,19 @@ class Session:
     def transaction(self, transaction: Transaction | None) -> None:
         self._transaction = transaction
         self.update_flags()
+
+    def add_pending(self, count: int = 1) -> None:
+        """Count submissions whose replies come later; hot."""
+        self.pending += count
+
+    def remove_pending(self) -> None:
+        """Stop counting a submission; hot.
+
+        The caller either submits it again, or sees to it that the session is released (``Runner.settle``).
+        ``Runner.answer`` does that after it has delivered the replies.
+        """
+        assert self.pending > 0, "a submission has ended twice"
+        self.pending -= 1
 
     def sent_as_of(self, _position: int, /) -> tuple[bytes, int] | None:
         """Like ``sent_as``, for one of the calls that await their replies; position 0 is the oldest."""

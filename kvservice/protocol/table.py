@@ -226,6 +226,12 @@ class CommandSpec:
     """Whether LRU and LFU eviction count the command as a use of its keys."""
     reads_node_state: bool = False
     """Whether nodes that have applied the same entries may give different replies, as with DBSIZE or a random pick."""
+    keeps_values: bool = False
+    """Whether the write neither changes a value in place nor moves it, so that a script's journal need not copy it."""
+    crosses_databases: bool = False
+    """Whether the write may change its last key in another database, whose number is among its arguments."""
+    changes_only_tables: bool = False
+    """Whether this internal write without keys may run beside a script, because it finds no keys by itself."""
     always_batched: bool = False
     """Whether the compiled front may batch the command although the fast path does not take it."""
     while_subscribed: bool = False

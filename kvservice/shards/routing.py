@@ -148,7 +148,7 @@ class ShardRouting:
     def _run(self, session: Session, commands: list[Routed]) -> None:
         """Start a round. The commands that admission has answered keep their places."""
         unanswered = [each for each in commands if each.spec is not ANSWERED]
-        session.pending += 1
+        session.add_pending()
         session.lane = NO_LANE
         answered = partial(self._answered, session, commands)
         if unanswered:
@@ -162,7 +162,7 @@ class ShardRouting:
         for each, reply in zip(commands, replies, strict=True):
             if each.spec.is_write:
                 session.is_in_doubt = type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError)
-        session.pending -= 1
+        session.remove_pending()
         was_held = session.held
         session.deliver(replies)
         if was_held:

@@ -134,7 +134,7 @@ class UnroutedCommands:
             timers.after(POLL_SECONDS, partial(self._check, session))
             return
         commands, kept.commands = kept.commands, []
-        session.pending += 1
+        session.add_pending()
         self._repeat(session, commands, [each for each in commands if each.is_repeated])
 
     def _repeat(self, session: Session, commands: list[_Answered], left: list[_Answered]) -> None:
@@ -154,7 +154,7 @@ class UnroutedCommands:
             self._relay.route(session, [it.args for it in takewhile(lambda it: it.start is None, left)], answered)
 
     def _deliver(self, session: Session, commands: list[_Answered]) -> None:
-        session.pending -= 1
+        session.remove_pending()
         # The compiled front does not count its batches as pending, so more replies may have come.
         if (kept := self._kept.get(session)) is None or not kept.commands:
             self.forget(session)

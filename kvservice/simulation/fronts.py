@@ -74,7 +74,7 @@ class SimulatedFront:
         self._gate = Gate(state.connections, self._limits, cast("Any", self))
         self._gate.poll_ns_max = ENDLESS_NS
         self._gate.config_changed()
-        state.replica.runner.on_answered = self._flush
+        state.replica.runner.on_answered.append(self._flush)
         router, enqueue = state.replica.router, state.replica.router.enqueue_command_batch
 
         def count_and_enqueue(commands: Any) -> None:

@@ -134,14 +134,14 @@ class Reload:
         saved = self._snapshots.save()
         reloaded = self._reloaded = ReloadedMachine(self._new_machine())
         path = snapshot_path(self._directory, machine.index, machine.term)
-        self._runner.follow = reloaded.note
+        self._runner.before_entry.append(reloaded.note)
         pending = Pending()
         saved.then(lambda reply: self._saved(reloaded, path, reply, pending))
         return pending
 
     def _saved(self, reloaded: ReloadedMachine, path: Path, reply: Reply, pending: Pending) -> None:
         if isinstance(reply, ErrorReply):
-            self._end()
+            self._end(reloaded)
             pending.resolve(reply)
         else:
             self._spawn(self._load(reloaded, path, pending))
@@ -166,7 +166,7 @@ class Reload:
             log.info(Event.KEYSPACE_RELOADED, index=ours.index, seconds=round(perf_counter() - started, 3))
             pending.resolve(OK)
         finally:
-            self._end()
+            self._end(reloaded)
 
     async def _compare(self, ours: Machine, reloaded: ReloadedMachine) -> None:
         """Return in an event-loop turn in which both machines are equal. Raise ReloadFailed if they differ."""
@@ -190,6 +190,6 @@ class Reload:
                 return
             await asyncio.sleep(PAUSE_SECONDS)
 
-    def _end(self) -> None:
+    def _end(self, reloaded: ReloadedMachine) -> None:
         self._reloaded = None
-        self._runner.follow = None
+        self._runner.before_entry.remove(reloaded.note)

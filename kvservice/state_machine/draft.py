@@ -49,15 +49,6 @@ ARGUMENT_BYTES: Final = 100
 """What an argument counts for in ``size_bytes`` beyond its length: about the memory of its objects."""
 MISSES_MAX: Final = 10_000
 """Subscribers are told of this many missed keys of one draft: a script may look for keys until it is killed."""
-KEEP_VALUES: Final = frozenset({
-    "del", "unlink", "set", "setex", "psetex", "setnx", "mset", "msetnx", "getdel", "getset", "expire", "pexpire",
-    "expireat", "pexpireat", "persist", "msetex", "delex", "delifeq",
-})  # fmt: skip
-"""Writes that neither change a value in place nor move it, so that the journal need not copy a large one."""
-ONLY_TABLES: Final = frozenset({"redan.unwatch", "redan.script.keep", "redan.library.keep", "redan.once.answer"})
-"""The internal writes without keys that may run on a draft."""
-CROSS_DATABASES: Final = frozenset({"move", "copy"})
-"""Writes that may change their keys in another database, whose number is among their arguments."""
 
 
 class NotForDrafts(Exception):  # noqa: N818 - the name states the problem
@@ -305,12 +296,12 @@ class Draft:
             # The command is malformed, and is about to say so.
             keys = ()
         is_internal = spec.name.startswith("redan.")
-        if is_internal and not keys and spec.name not in ONLY_TABLES:
+        if is_internal and not keys and not spec.changes_only_tables:
             raise NotForDrafts(spec.name)
-        save = Journal.save if spec.name in KEEP_VALUES else Journal.open
+        save = Journal.save if spec.keeps_values else Journal.open
         for key in keys:
             save(self.journal, db, key)
-        if spec.name in CROSS_DATABASES:
+        if spec.crosses_databases:
             for other in self._machine.databases:
                 if b"%d" % other.index in args:
                     save(self.journal, other, keys[-1])

@@ -96,5 +96,5 @@ def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
 @contextmanager
 def drops_a_waiting_call_when_it_comes_to_lead() -> Iterator[None]:
     """As the one before, but nothing is logged: all that shows is a caller who is never answered."""
-    with edited(Replica, "_take_over_locally", "call.session.pending -= 1", "return"):
+    with edited(Replica, "_take_over_locally", "call.session.remove_pending()", "return"):
         yield

@@ -80,6 +80,7 @@ class Fields(TypedDict, total=False):
     needs_order: bool
     slot_keys: KeyFinder
     checked_as: CheckedAs
+    changes_only_tables: bool
 
 
 class Options(Fields, total=False):
@@ -116,6 +117,8 @@ class Options(Fields, total=False):
     has_channel_patterns: bool
     touches_keys: bool
     reads_node_state: bool
+    keeps_values: bool
+    crosses_databases: bool
     always_batched: bool
     while_subscribed: bool
     never_queued: bool

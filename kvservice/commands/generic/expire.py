@@ -81,24 +81,26 @@ def _allowed(conditions: frozenset[bytes], current_ms: int | None, expiry_ms: in
 
 command.add(
     expirer("expire", 1000, True), "expire key:0 seconds:integer [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="1.0.0", level=1, summary="Lets a key live for some seconds.",
+    keys="RW update", since="1.0.0", level=1, keeps_values=True, summary="Lets a key live for some seconds.",
 )  # fmt: skip
 command.add(
     expirer("pexpire", 1, True), "pexpire key:0 milliseconds:integer [condition<NX | XX | GT | LT>@7.0.0]",
-    "write fast", keys="RW update", since="2.6.0", level=1, summary="Lets a key live for some milliseconds.",
+    "write fast", keys="RW update", since="2.6.0", level=1,
+    keeps_values=True, summary="Lets a key live for some milliseconds.",
 )  # fmt: skip
 command.add(
     expirer("expireat", 1000, False), "expireat key:0 unix-time-seconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]",
-    "write fast", keys="RW update", since="1.2.0", level=1, summary="Lets a key live until a second.",
+    "write fast", keys="RW update", since="1.2.0", level=1,
+    keeps_values=True, summary="Lets a key live until a second.",
 )  # fmt: skip
 command.add(
     expirer("pexpireat", 1, False),
     "pexpireat key:0 unix-time-milliseconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="2.6.0", level=1, summary="Lets a key live until a millisecond.",
+    keys="RW update", since="2.6.0", level=1, keeps_values=True, summary="Lets a key live until a millisecond.",
 )  # fmt: skip
 
 
-@command("persist key:0", "write fast", keys="RW update", since="2.2.0", level=1)
+@command("persist key:0", "write fast", keys="RW update", since="2.2.0", level=1, keeps_values=True)
 def persist(ctx: Context, args: Args) -> Reply:
     """Takes the deadline of a key away."""
     if not ctx.db.persist(args[1]):

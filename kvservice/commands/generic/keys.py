@@ -47,7 +47,7 @@ command = CommandGroup("generic")
 
 
 @command(
-    "del key:0+", "write", keys="RM delete", since="1.0.0", level=1, complexity=OF_KEYS,
+    "del key:0+", "write", keys="RM delete", since="1.0.0", level=1, keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum",
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
@@ -61,7 +61,8 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 
 command.add(
-    delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0", level=1, complexity=OF_KEYS,
+    delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0", level=1,
+    keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", summary="Removes keys, just as DEL does.",
 )  # fmt: skip
 
@@ -183,7 +184,7 @@ def _notify_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
 
 @command(
     "copy source:0 destination:1 [DB=destination-db:integer] [REPLACE]", "write denyoom", keys="RO access, OW update",
-    since="6.2.0", level=1, complexity=OF_VALUE, copies_to=1,
+    since="6.2.0", level=1, crosses_databases=True, complexity=OF_VALUE, copies_to=1,
 )  # fmt: skip
 def copy(ctx: Context, args: Args) -> Reply:
     """Copies a key."""
@@ -203,7 +204,7 @@ def copy(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-@command("move key:0 db:integer", "write fast", keys="RW access update", since="1.0.0", level=1)
+@command("move key:0 db:integer", "write fast", keys="RW access update", since="1.0.0", level=1, crosses_databases=True)
 def move(ctx: Context, args: Args) -> Reply:
     """Moves a key to another database."""
     target = database_of(ctx, args[2])

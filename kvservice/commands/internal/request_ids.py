@@ -47,7 +47,7 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
 
 
-@command.internal(ANSWER, -4, "write", level=2)
+@command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
     context.once.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))

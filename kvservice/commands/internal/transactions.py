@@ -111,7 +111,7 @@ def watch_more(context: Context, args: Args) -> Reply:
     return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
 
 
-@command.internal(UNWATCH, -2, "write", level=2)
+@command.internal(UNWATCH, -2, "write", level=2, changes_only_tables=True)
 def unwatch(context: Context, args: Args) -> Reply:
     """End watches."""
     context.tables.of(WatchTable).forget(dict.fromkeys(args[1:]) if context.tables.level >= LEVEL_4 else args[1:])

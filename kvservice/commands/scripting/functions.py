@@ -104,7 +104,7 @@ def _kept(source: bytes, library: Library) -> Args:
     return [KEEP, *record_of(source, library)]
 
 
-@command.internal(KEEP, -6, "write", level=2)
+@command.internal(KEEP, -6, "write", level=2, changes_only_tables=True)
 def keep(ctx: Context, args: Args) -> Reply:
     """Add a library to the replicated state."""
     ctx.tables.of(Libraries).keep(args[1:])

@@ -198,7 +198,7 @@ def load(ctx: Context, args: Args) -> Work:
     return Work(source, job=Job.COMPILE, settle=settle)
 
 
-@command.internal(KEEP, 3, "write", level=2)
+@command.internal(KEEP, 3, "write", level=2, changes_only_tables=True)
 def keep(ctx: Context, args: Args) -> Reply:
     """Add a script to the replicated script cache."""
     ctx.tables.of(Scripts).keep(bytes(args[2]), args[1] == b"lasting", ctx.tables.level)

@@ -66,6 +66,7 @@ def _delex_key_access(args: Args) -> str:
 @command(
     "delex key:0 [condition<IFEQ=ifeq-value | IFNE=ifne-value | IFDEQ=ifdeq-digest:integer | "
     "IFDNE=ifdne-digest:integer>]", "write fast", keys="RW delete variable_flags", since="8.4.0", level=3,
+    keeps_values=True,
     key_access_of=_delex_key_access,
 )  # fmt: skip
 def delex(ctx: Context, args: Args) -> Reply:
@@ -87,7 +88,7 @@ def delex(ctx: Context, args: Args) -> Reply:
     return _delete_if(ctx, key, holds(comparison, args[3], value))
 
 
-@command("delifeq key:0 value", "write fast", keys="RM delete", since="9.0.0", level=3)
+@command("delifeq key:0 value", "write fast", keys="RM delete", since="9.0.0", level=3, keeps_values=True)
 def delifeq(ctx: Context, args: Args) -> Reply:
     """Removes a key if it holds a given string."""
     return _delete_if(ctx, args[1], holds(b"IFEQ", args[2], current_string(ctx, args[1])))

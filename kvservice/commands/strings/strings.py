@@ -91,7 +91,8 @@ def _set_key_access(args: Args) -> str:
     "IFDEQ=ifdeq-digest:integer@8.4.0 | IFDNE=ifdne-digest:integer@8.4.0>@2.6.12] [GET@6.2.0] "
     "[expiration<EX=seconds:integer@2.6.12 | PX=milliseconds:integer@2.6.12 | EXAT=unix-time-seconds:unix-time@6.2.0 | "
     "PXAT=unix-time-milliseconds:unix-time@6.2.0 | KEEPTTL@6.0.0>]", "write denyoom",
-    keys="RW access update variable_flags", since="1.0.0", level=1, quick=True, key_access_of=_set_key_access,
+    keys="RW access update variable_flags", since="1.0.0", level=1,
+    keeps_values=True, quick=True, key_access_of=_set_key_access,
     find_level=level_of_words("IFEQ IFNE IFDEQ IFDNE", 3),
 )  # fmt: skip
 def set_(ctx: Context, args: Args) -> Reply:
@@ -154,7 +155,7 @@ def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> 
                 ctx.on_event(EXPIRED, b"expired", key)
 
 
-@command("setnx key:0 value", "write denyoom fast", keys="OW insert", since="1.0.0", level=1)
+@command("setnx key:0 value", "write denyoom fast", keys="OW insert", since="1.0.0", level=1, keeps_values=True)
 def setnx(ctx: Context, args: Args) -> Reply:
     """Stores a string if the key does not exist."""
     if ctx.db.get(args[1]) is not None:
@@ -163,7 +164,10 @@ def setnx(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-@command("setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0", level=1, quick=True)
+@command(
+    "setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0", level=1,
+    keeps_values=True, quick=True,
+)  # fmt: skip
 def setex(ctx: Context, args: Args) -> Reply:
     """Stores a string that expires after some seconds."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
@@ -171,15 +175,16 @@ def setex(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0", level=1, quick=True
-)
+    "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0", level=1,
+    keeps_values=True, quick=True,
+)  # fmt: skip
 def psetex(ctx: Context, args: Args) -> Reply:
     """Stores a string that expires after some ms."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
     return OK
 
 
-@command("getset key:0 value", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
+@command("getset key:0 value", "write denyoom fast", keys="RW access update", since="1.0.0", level=1, keeps_values=True)
 def getset(ctx: Context, args: Args) -> Reply:
     """Stores a string and returns the old one."""
     old = read_string(ctx, args[1])
@@ -188,7 +193,7 @@ def getset(ctx: Context, args: Args) -> Reply:
     return reply
 
 
-@command("getdel key:0", "write fast", keys="RW access delete", since="6.2.0", level=1)
+@command("getdel key:0", "write fast", keys="RW access delete", since="6.2.0", level=1, keeps_values=True)
 def getdel(ctx: Context, args: Args) -> Reply:
     """Removes a key and returns the string it held."""
     old = read_string(ctx, args[1])
@@ -277,7 +282,8 @@ def pairs_of(args: Args, command: str) -> range:
 
 
 @command(
-    "mset key_value(key:0 value)+", "write denyoom", keys="OW update", since="1.0.1", level=1, complexity=OF_KEYS,
+    "mset key_value(key:0 value)+", "write denyoom", keys="OW update", since="1.0.1", level=1,
+    keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:all_succeeded",
 )  # fmt: skip
 def mset(ctx: Context, args: Args) -> Reply:
@@ -299,7 +305,8 @@ def _set_pairs(ctx: Context, args: Args) -> None:
 
 
 @command(
-    "msetnx key_value(key:0 value)+", "write denyoom", keys="OW insert", since="1.0.1", level=1, complexity=OF_KEYS,
+    "msetnx key_value(key:0 value)+", "write denyoom", keys="OW insert", since="1.0.1", level=1,
+    keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_min",
 )  # fmt: skip
 def msetnx(ctx: Context, args: Args) -> Reply:
@@ -320,7 +327,8 @@ def _keys_of_msetex(args: Args) -> Sequence[bytes]:
 @command(
     "msetex numkeys:integer data(key:0 value)+ [condition<NX | XX>] [expiration<EX=seconds:integer | "
     "PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | PXAT=unix-time-milliseconds:unix-time | KEEPTTL>]",
-    "write denyoom", keys="OW update", since="8.4.0", level=3, complexity=OF_KEYS, find_keys=_keys_of_msetex,
+    "write denyoom", keys="OW update", since="8.4.0", level=3,
+    keeps_values=True, complexity=OF_KEYS, find_keys=_keys_of_msetex,
     tips="request_policy:multi_shard response_policy:all_succeeded",
 )  # fmt: skip
 def msetex(ctx: Context, args: Args) -> Reply:

@@ -368,7 +368,7 @@ class BlockedClients:
         self._needed.remove(client.session)
         self._due_keys.remove(client.session)
         if not isinstance(reply, ErrorReply):
-            self._runner.on_write_answered(None)
+            self._runner.write_answered(None)
         elif isinstance(reply.cause, Moved) and client.session.routing is Routing.RELAYED:
             # Not at once, because an entry may be being applied.
             self._timers.soon(partial(self._wait_elsewhere, client, reply))

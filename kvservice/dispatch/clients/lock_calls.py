@@ -175,7 +175,7 @@ class LockCalls:
         if call is not None:
             del self._by_session[call.session]
             if not isinstance(reply, ErrorReply):
-                self._runner.on_write_answered(None)
+                self._runner.write_answered(None)
             call.pending.resolve(reply)
 
     def _snapshot_installed(self) -> None:

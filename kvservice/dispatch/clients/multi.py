@@ -17,7 +17,7 @@ from time import perf_counter_ns
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.internal.transactions import Whole, composed, encoded, name_for
-from kvservice.dispatch.admission import ANSWERED, QUEUED_BYTES_MAX, answered, ping_of_subscriber
+from kvservice.dispatch.admission import ANSWERED, answered, ping_of_subscriber
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.internal_client import InternalClient
@@ -69,10 +69,12 @@ class Transactions:
         watches: ClientWatches,
         monitors: Monitors,
         refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
+        needs_admission: Callable[[], bool],
     ) -> None:
         self._replica = replica
         self._watches = watches
         self._monitors = monitors
+        self._needs_admission = needs_admission
         self._refusal_of = refusal_of
         self._shapes: dict[tuple[bytes | int, ...], Shape] = {}
 
@@ -169,12 +171,10 @@ class Transactions:
         """Return whether admission cannot refuse or hold the transaction. If so, its memory is reserved."""
         replica, status = self._replica, self._replica.status
         return (
-            status.refusal is None
-            and not self._monitors.sessions
-            and not replica.pauses.is_paused
+            not self._needs_admission()
             and shape.level <= replica.machine.level
             and (not session.pending or replica.router.may_write(session))
-            and status.node.bytes_pending <= QUEUED_BYTES_MAX
+            and not status.is_log_behind()
             and size_bytes <= replica.config.key_bytes_max
             and (not status.maxmemory or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )

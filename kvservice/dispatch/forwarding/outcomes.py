@@ -44,8 +44,6 @@ class SentCalls:
         self._machine = runner.machine
         self._forwarder = forwarder
         self._replay = runner.replay
-        runner.apply_other = self.apply
-        runner.on_skipped = forwarder.log_skipped
         self._term = 0
         """The term of the last entry that this node did not propose."""
 
@@ -74,7 +72,7 @@ class SentCalls:
             if done < batch_start:
                 machine.replay(payload[done:batch_start])
             if batch.payload:
-                self._runner.on_write_answered(None)
+                self._runner.write_answered(None)
             released += self._runner.run_batch(batch)
             done = batch_end
         if done < len(payload):

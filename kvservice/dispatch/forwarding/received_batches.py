@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvservice.dispatch.admission import QUEUED_BYTES_MAX
 from kvservice.dispatch.batch import COMMAND_BYTES, ForwardedBatch
 from kvservice.dispatch.replica import Replica
 from kvservice.state_machine.tables.users import UserTable
@@ -71,7 +70,7 @@ class ReceivedBatches:
     def _admits(self, payload: bytes) -> bool:
         """Return whether the log and the memory have room for some writes, and if so reserve it."""
         replica = self._replica
-        if replica.status.node.bytes_pending > QUEUED_BYTES_MAX:
+        if replica.status.is_log_behind():
             return False
         if not (replica.status.maxmemory and payload):
             return True

@@ -33,7 +33,7 @@ class CallInParts(Session):
         super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
         self.user, self.forbids, self.protocol = caller.user, caller.forbids, caller.protocol
         self.due_s, self.on_script_reads = caller.due_s, caller.on_script_reads
-        self.pending = 1
+        self.add_pending()
         self._replica = replica
         self._term = replica.status.node.term
         self._unanswered = call
@@ -83,7 +83,7 @@ class CallInParts(Session):
             if caller.kind != "normal" and self._has_lost_leadership:
                 replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
             else:
-                caller.pending -= 1
+                caller.remove_pending()
                 replica.router.enqueue_scripts(call)
 
     @property

@@ -95,7 +95,7 @@ class KeyOrders:
             if call.session.is_closed or self._is_ready(call):
                 del self._waiting[position]
                 if call.session.is_closed:
-                    call.session.pending -= 1
+                    call.session.remove_pending()
                 else:
                     self._run(call)
                 return

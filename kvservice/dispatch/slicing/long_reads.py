@@ -92,4 +92,4 @@ class LongReads:
                 return
             yield None
         machine.remove_reader(walk)
-        call.session.pending -= 1
+        call.session.remove_pending()

@@ -53,7 +53,7 @@ class _ReplyQueue:
     def take(self, replies: list[Reply]) -> None:
         """Queue replies; replaces the client's ``deliver``."""
         if replies:
-            self.session.pending += 1
+            self.session.add_pending()
             self.waiting.append(replies)
 
 
@@ -106,7 +106,7 @@ class LongReplies:
                     ready = [(yield from self._produce(queue, reply))]
                 else:
                     ready.append(reply)
-            session.pending -= 1
+            session.remove_pending()
             queue.deliver(ready)
         del self._queues[session], session.deliver
         self._settle(session)

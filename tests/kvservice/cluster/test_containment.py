@@ -85,7 +85,7 @@ class Member:
         return self
 
     def answer_a_write(self):
-        self.replica.runner.on_write_answered(None)
+        self.replica.runner.write_answered(None)
 
     def restarted(self):
         return Member(disk=self.disk, entries=self.raft.log.last_index)

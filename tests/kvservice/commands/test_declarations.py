@@ -13,7 +13,6 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import NEWEST_OPTIONS_LEVEL
-from kvservice.state_machine.draft import CROSS_DATABASES
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from replication.feature_level import LEVEL_3
@@ -76,7 +75,7 @@ def check_declared_keys(spec) -> None:
         reply = whole.run(*call)
         after = content(whole)
         changed = {place for place in before.keys() | after.keys() if before.get(place) != after.get(place)}
-        allowed = {(db, key) for key in keys for db in (range(3) if spec.name in CROSS_DATABASES else [0])}
+        allowed = {(db, key) for key in keys for db in (range(3) if spec.crosses_databases else [0])}
         assert changed <= allowed, f"{call} changes keys that it does not declare"
         assert spec.is_write or not changed, f"{call} changes keys"
         if not spec.has_key_patterns and not spec.reads_node_state and spec.name != "spop":

@@ -135,7 +135,7 @@ async def test_the_log_says_what_groups_have_done(node: LocalServer) -> None:
         twin.replay(entry.payload)
         twin.end_entry()
 
-    replica.runner.follow = follow
+    replica.runner.before_entry.append(follow)
     await asyncio.gather(*[converse(node, number, plain_share=0.5, protocol=2) for number in range(8)])
     assert machine.index == twin.index
     assert machine.digests.state() == twin.digests.state()
@@ -215,7 +215,7 @@ async def test_writes_behind_a_read_that_is_not_plain_keep_their_place_in_the_lo
     first.write(b"".join(map(encode_command, filling)))
     await first_reader.readuntil(b"filled\r\n")
     payloads: list[bytes] = []
-    node.server.replica.runner.follow = lambda entry: payloads.append(entry.payload)
+    node.server.replica.runner.before_entry.append(lambda entry: payloads.append(entry.payload))
     # Both are read in one turn of the event loop, so they are one group.
     first.write(b"".join(map(encode_command, [[b"SET", b"other", b"1"], unusual, [b"SET", b"key", b"1st"]])))
     second.write(encode_command([b"SET", b"key", b"2nd"]))

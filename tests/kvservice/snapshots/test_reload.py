@@ -126,7 +126,7 @@ async def test_a_difference_is_told_and_changes_nothing(line: str, damage: Any) 
     assert isinstance(replies[0], ErrorReply)
     assert "are not as they were saved" in str(replies[0].cause)
     assert any(values is slot for values in bench.machine.databases[0].values), "the old keys stay"
-    assert bench.runner.follow is None
+    assert not bench.runner.before_entry
 
 
 async def test_a_deadline_that_differs_is_a_difference() -> None:
@@ -194,7 +194,7 @@ async def test_one_at_a_time_and_not_while_a_snapshot_is_written() -> None:
     bench.snapshots.save().then(saved.append)
     with pytest.raises(RequestError, match="already in progress"):
         bench.reload.start()
-    assert bench.runner.follow is None
+    assert not bench.runner.before_entry
     await until(lambda: bool(saved))
     replies = bench.begin()
     await until(lambda: bool(replies))
@@ -234,4 +234,4 @@ async def test_a_snapshot_that_fails_is_the_answer() -> None:
     replies = bench.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
-    assert bench.runner.follow is None
+    assert not bench.runner.before_entry

@@ -42,7 +42,7 @@ class Bench:
         self.config = Config(**settings)
         self.machine = Machine(TABLE, 16, random.Random)
         self.runner = Runner(self.machine, Stats(self.config), lambda _session: None, lambda _seconds, _act: None)
-        self.runner.subscribe(Mock())
+        self.runner.subscribe(Mock(), self.runner.replay)
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)
         self.loop = asyncio.get_running_loop()

@@ -100,7 +100,7 @@ def test_commands_count_once_on_the_node_of_their_client(cluster: FakeCluster) -
 
 def test_a_write_that_a_follower_answers_is_reported_to_containment(cluster: FakeCluster) -> None:
     n2, answered = cluster.benches["n2"], []
-    n2.replica.runner.on_write_answered = answered.append
+    n2.replica.runner.on_write_answered.append(answered.append)
     run(cluster, n2.peer(), "GET k")
     assert not answered
     request_for(cluster, n2.peer(), "INCR k")
@@ -278,7 +278,7 @@ def test_a_batch_is_applied_once_across_a_failover(cluster: FakeCluster, next_le
 def test_the_outcome_of_a_batch_is_unknown_if_a_snapshot_may_contain_it(cluster: FakeCluster) -> None:
     n2, peer = cluster.benches["n2"], cluster.benches["n2"].peer()
     request_for(cluster, peer, "INCR k")
-    n2.replica.runner.on_restore = lambda _snapshot: None
+    n2.replica.runner.on_restore.append(lambda _snapshot: None)
     n2.replica.runner.restore(InstallSnapshot(1, 9, 1, Configuration(("n1", "n2", "n3"))))
     cluster.turn()
     cluster.pass_time()

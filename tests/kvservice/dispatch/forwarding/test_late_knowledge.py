@@ -41,7 +41,7 @@ def run_on_leader(cluster, *lines):
 def install_snapshot(cluster: FakeCluster, name):
     """Let a follower skip the entries that it has not applied."""
     bench, leader = cluster.benches[name], cluster.benches[cluster.leader].machine
-    bench.replica.runner.on_restore = lambda _snapshot: bench.machine.replace_by(loaded_from(leader))
+    bench.replica.runner.on_restore.append(lambda _snapshot: bench.machine.replace_by(loaded_from(leader)))
     bench.replica.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
     cluster.applied[name] = len(cluster.log)
 

@@ -143,7 +143,7 @@ def test_what_a_snapshot_may_have_skipped_ends_as_unknown(cluster: FakeCluster) 
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     sent_and_cut(cluster, peer, "INCR k")
-    n2.replica.runner.on_restore = lambda _snapshot: None
+    n2.replica.runner.on_restore.append(lambda _snapshot: None)
     n2.replica.runner.restore(InstallSnapshot(1, 1, 1, Configuration(("n1",))))
     n2.turn()
     assert error_of(peer) is LeadershipLost
