@@ -24,6 +24,7 @@ Tree::
     │   ├── NotLeader           another node is the leader; the hint names it
     │   ├── Moved               another shard owns the slot
     │   ├── NoLeader            an election is under way
+    │   │   └── CutOff          for some seconds
     │   ├── Loading             the node is loading its data
     │   ├── ShardUnreachable    the shard that is needed cannot be reached, or has no plan
     │   ├── ShuttingDown        the node is shutting down
@@ -272,6 +273,13 @@ class NoLeader(NotAppliedError):
     grpc_status = "UNAVAILABLE"
     reason = "NO_LEADER"
     default_text = "The cluster has no leader"
+
+
+class CutOff(NoLeader):
+    """No leader has been known for some seconds. Other nodes may have one."""
+
+    closes_connection = True
+    default_text = "The cluster has no leader, or this node is cut off from it; connect to another node"
 
 
 class ShardUnreachable(NotAppliedError):

@@ -342,10 +342,11 @@ class Node:
 
     # -- proposals and reads -------------------------------------------------------------------------------------------
 
-    def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0) -> int:
+    def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0, *, waits: bool = False) -> int:
         """Append an entry and start to make it durable; return its index. ``batch`` comes back with ``apply``.
 
         ``stamp_ms`` is its timestamp, by default the current log time. It must not be before that of any entry.
+        With ``waits`` it shares the sync and the messages of the next proposal; call ``flush`` if that is refused.
 
         Raises NotLeading, Overloaded or Stopped, and then nothing was appended. Hot path.
         """
@@ -360,10 +361,15 @@ class Node:
         if size:
             self.proposed_index = entry.index
         self._crash_point("proposed")
-        ready = self.raft.ready()
-        assert ready is not None, "an entry was appended"
-        self._perform(ready)
+        if not waits:
+            ready = self.raft.ready()
+            assert ready is not None, "an entry was appended"
+            self._perform(ready)
         return entry.index
+
+    def flush(self) -> None:
+        """Start to write and send an entry that still waits, because the next proposal was refused."""
+        self._advance()
 
     def read(self, batch: object) -> None:
         """Run reads linearizably: once leadership is confirmed, and the commit index of this moment is applied.

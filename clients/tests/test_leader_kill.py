@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
+from time import monotonic
 from typing import Final
 
 import pytest
+import redis
 
 from clients.tests.soaks import LANGUAGES, PIPED, Soak, languages_with, skip_without, soaks
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.links import ReachableCluster, cut_off, has_namespaces
 
 SOME: Final = 30
 """Writes of each kind before the kill, and after it."""
@@ -19,10 +23,9 @@ FEW: Final = 10
 """Times that each program holds the lock before the kill, and after it."""
 
 
-def assert_all_there(soak: Soak, node: ClusterNode) -> None:
+def assert_all_there(soak: Soak, client: redis.Redis) -> None:
     """Check that a node has what a client was told: no acknowledged write missing, no increment twice."""
     assert soak.failures() == []
-    client = node.client()
     keys = soak.keys()
     assert client.mget(keys) == [key.rpartition(":")[2].encode() for key in keys]
     # Nobody else writes these counters: an increment that ran twice would leave a number out.
@@ -64,7 +67,7 @@ def test_no_acknowledged_write_is_missing_and_no_increment_runs_twice(tmp_path: 
         cluster.until_all_applied()
         for node in cluster.running():
             for soak in running:
-                assert_all_there(soak, node)
+                assert_all_there(soak, node.client())
 
 
 @pytest.mark.timeout(600)
@@ -84,6 +87,36 @@ def test_no_event_is_missing_or_twice_and_holders_of_a_lock_have_growing_tokens(
         client = cluster.leader().client()
         tokens = [int(token) for token in client.lrange("soak:tokens", 0, -1)]
     assert_coordinated(running, tokens)
+
+
+@pytest.mark.root
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("step", ["soak", "coordinate"])
+def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, step: str) -> None:
+    """With -s, this prints how long after the cut each client had done three more of each of its operations."""
+    skip_without(*languages_with(step))
+    if not has_namespaces():
+        pytest.skip("needs root for network namespaces")
+
+    def recover(soak: Soak) -> str:
+        soak.wait_for(3)
+        return f"\n{soak.name}: {monotonic() - cut_s:.1f} s"
+
+    with ReachableCluster(tmp_path) as cluster:
+        nodes = cluster.leader_first()
+        with soaks([node.grpc_endpoint for node in nodes], tmp_path, step) as running, ThreadPoolExecutor() as pool:
+            for soak in running:
+                soak.wait_for(FEW)
+            cut_off(cluster, nodes[0])
+            cut_s = monotonic()
+            print(*pool.map(recover, running))
+            for soak in running:
+                soak.wait_for(FEW)
+        if step == "coordinate":
+            assert_coordinated(running, [*map(int, cluster.client_of(nodes[1]).lrange("soak:tokens", 0, -1))])
+        else:
+            for soak in running:
+                assert_all_there(soak, cluster.client_of(nodes[1]))
 
 
 def assert_coordinated(running: list[Soak], tokens: list[int]) -> None:

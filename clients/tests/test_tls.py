@@ -145,7 +145,7 @@ def test_clients_with_tls_go_on_through_the_death_of_the_leader(tmp_path: Path, 
                 soak.wait_for(FEW)
         if step == "soak":
             for soak in running:
-                assert_all_there(soak, cluster.leader())
+                assert_all_there(soak, cluster.leader().client())
         else:
             assert_coordinated(running, [int(one) for one in cluster.leader().client().lrange("soak:tokens", 0, -1)])
 
@@ -181,7 +181,7 @@ def test_clients_stay_with_tls_and_a_follower_if_the_leaders_address_is(
                 for soak in running:
                     soak.wait_for(FEW)
             for soak in running:
-                assert_all_there(soak, follower)
+                assert_all_there(soak, follower.client())
     assert set(first_bytes) - {b""} == ({TLS_HANDSHAKE} if told == "unusable" else set())
 
 

@@ -21,6 +21,7 @@ from kvservice.cluster.admin import furthest_voter
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
+from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.feature_level import Levels
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
@@ -122,6 +123,7 @@ class RaftGroup:
         self._busy_peers = BusyPeers(self._spawn)
         self._address_updater = AddressUpdater(members, peers.reached)
         self._removal = Removal(replica.status, members, lambda: self._spawn(self._ask_whether_removed()))
+        self._cut_off = CutOffDetector(replica.status, config)
         self._loader = StateLoader(
             Opening(config, directory, disk),
             replica,
@@ -288,6 +290,7 @@ class RaftGroup:
         for peer in node.raft.overdue_peers():
             self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
+        self._cut_off.passed(ticks)
         self._loader.containment.hand_over()
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False

@@ -48,6 +48,11 @@ class GroupView:
         return isinstance(self._replica.status.refusal, Removed)
 
     @property
+    def is_master(self) -> bool:
+        """Whether clients that look for a writable node should use this one: it is neither removed nor cut off."""
+        return not self.is_removed and not self._replica.status.is_cut_off
+
+    @property
     def durable_index(self) -> int:
         """Index of the last entry that is on this node's own disk."""
         node = self._replica.node

@@ -28,7 +28,7 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
+from kvservice.errors import CutOff, OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
@@ -52,7 +52,15 @@ class Admitter:
 
         Every fast path asks here, and then checks only the session and the command itself.
         """
-        return self._status.refusal is not None or self._pauses.is_paused or bool(self._monitoring)
+        status = self._status
+        return status.refusal is not None or status.is_cut_off or self._pauses.is_paused or bool(self._monitoring)
+
+    def needs_leader(self, session: Session, spec: CommandSpec) -> bool:
+        """Return whether a client's command is of no use on a node without a leader."""
+        if spec.is_write or spec.is_script or spec.blocking is not None or spec.group == "pubsub":
+            return True
+        is_stale = self._replica.runner.is_stale if session.is_stale is None else session.is_stale
+        return spec.needs_leader and not is_stale
 
     def admit(self, session: Session, args: Args) -> tuple[CommandSpec, Args]:
         """Return the spec and the arguments to run: the command's own, or ``ANSWERED`` if its reply is known now."""
@@ -105,6 +113,9 @@ class Admitter:
             elif session.routing is Routing.RELAYED and replica.connections.has_other_shards:
                 # The owner of the slot admits the command again, and makes the other checks by its own state.
                 return error
+        # The node's own commands keep waiting for a leader: refused at once, their retries would never pause.
+        if error is None and status.is_cut_off and (session.is_connection or session.routing is not Routing.LOCAL):
+            error = CutOff() if self.needs_leader(session, spec) else None
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
         if error is None and session.is_trusted:

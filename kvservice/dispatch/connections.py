@@ -13,10 +13,11 @@ Leaves to the caller: parsing and encoding (gateway, grpc, http), and calling ``
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from itertools import chain
 from time import perf_counter_ns
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
@@ -25,17 +26,20 @@ from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.pubsub import PubSub
 from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.watch import ClientWatches
-from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, Growth
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.flags import may_write
-from kvservice.errors import RedanError
+from kvservice.errors import RedanError, RequestError
 from kvservice.protocol.encoding import decode_commands, encode_commands
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Forbids, Session
 from kvservice.protocol.table import NEWEST_OPTIONS_LEVEL, Args, CommandSpec, are_alike
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.protocol.transaction import Transaction
 from replication.feature_level import OLDEST_LEVEL
+
+JOINED_BYTES_MAX: Final = 64 * 1024
+"""How much of a backlog is submitted at once: a few hundred short commands, which take a millisecond or two."""
 
 
 class SessionRouting(Protocol):
@@ -71,6 +75,9 @@ class Connections:
 
         The rules of shards apply earlier, as soon as there is a plan (``ShardTable.owned``).
         """
+        self.may_lose_slots = False
+        """Whether there are other shards, and the plan is not done. Otherwise the compiled front runs the commands for
+        this shard's keys on the plain port too."""
         self._routing: SessionRouting | None = None
 
         machine, status, timers = replica.machine, replica.status, replica.timers
@@ -96,6 +103,7 @@ class Connections:
         self._config_changed(frozenset())
         this_node.on_config_changed.append(self._config_changed)
         this_node.count_tracked = self.tracking.counts
+        status.on_cut_off.append(self._send_clients_away)
         replica.attach(self)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
@@ -117,6 +125,19 @@ class Connections:
         self.node_commands.end_feeds(session)
         if self._routing is not None:
             self._routing.disconnected(session)
+
+    def _send_clients_away(self) -> None:
+        """Empty the caches of clients, and then close the connections that need a leader, because there is none."""
+        self.tracking.forget_all()
+        self.replica.timers.soon(self._close_those_without_leader)
+
+    def _close_those_without_leader(self) -> None:
+        for session in [each for each in self.this_node.sessions.values() if each.is_connection]:
+            last = self.table.find(session.last_name)
+            is_blocked = self.replica.blocked.waits(session)
+            if is_blocked or session.subscribed_names or (last and self._admitter.needs_leader(session, last)):
+                # Pending commands soon fail with an error that says whether they may be applied. A wait would not end.
+                session.close(after_replies=session.awaited is None)
 
     # -- the fast path ------------------------------------------------------------------------------------------------
 
@@ -219,13 +240,14 @@ class Connections:
         """Enqueue a pipeline of one script command if all of it is sure to be admitted; return True if so. Hot path."""
         if (
             (session.pending and not self._router.has_only_scripts(session))
-            or not session.takes_fast_path
+            or not session.takes_fast_path_but_for_rights
             or self._needs_admission()
             or spec.level > self._machine.level
             or (len(commands) > 1 and not are_alike(commands))
             or not spec.arity_min <= len(commands[0]) <= spec.fast_path_args_max
             or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > self._short_bytes
             or self._status.is_log_behind()
+            or (session.forbids is not None and not _are_allowed(session.forbids, spec, commands))
         ):
             return False
         session.last_command = spec.name
@@ -414,7 +436,27 @@ class Connections:
         self.tracking.answered(session)
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:
-            self.submit(session, backlog.popleft(), None)
+            self.submit(session, _joined(backlog) if session.is_connection else backlog.popleft(), None)
+
+
+def _are_allowed(forbids: Forbids, spec: CommandSpec, commands: list[Args]) -> bool:
+    try:
+        return all(forbids(spec, args, is_noted=False) is None for args in commands)
+    except RequestError:
+        return False
+
+
+def _joined(backlog: deque[list[Args]]) -> list[Args]:
+    """Take the first parts of a connection's backlog as one pipeline.
+
+    Many clients put all requests on one connection. Submitted part by part, each change between reads, writes and
+    scripts would hold it for another commit. The parts of other sessions differ in their call id or deadline.
+    """
+    commands = backlog.popleft()
+    size_bytes = bytes_of(commands) if backlog else 0
+    while backlog and (size_bytes := size_bytes + bytes_of(backlog[0])) <= JOINED_BYTES_MAX:
+        commands = commands + backlog.popleft()
+    return commands
 
 
 def _changes_tracking(session: Session) -> bool:

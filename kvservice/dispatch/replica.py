@@ -48,6 +48,9 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.subscriptions import Subscriptions
+from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
 
 
@@ -90,6 +93,7 @@ class Replica:
         self.ids = ids = UniqueIds(config.name)
         self.timers = timers = Timers(call_soon, call_later, now, lambda: self.runner.wall_clock_ms())
         self.client = client = InternalClient(ids, self._submit)
+        self._tables_of_waiting = machine.tables.of(Subscriptions), machine.tables.of(BlockedClientTable)
         self.divergence = Divergence(machine.digests)
         self.pauses = Pauses(self._release, self._runs_here, call_later)
         self.admitted_writes = AdmittedWrites(config, machine, status, timers, self._release)
@@ -98,6 +102,8 @@ class Replica:
 
         dispatch/leader/maxmemory replaces it once the state is loaded.
         """
+        self.note_written: Callable[[bytes], None] = lambda _payload: None
+        """Records the use of keys by a follower's writes, which are given as RESP. It is replaced likewise."""
         self.evicts_first: Callable[[Session], bool] = lambda _session: False
         """Evicts keys if memory is above the limit. If it returns True, it releases the session when they are gone."""
 
@@ -154,6 +160,17 @@ class Replica:
         status = self.status
         status.node = self.router.node = self.this_node.consensus = node
         status.last_index_at_start, status.hard_state_at_start = node.last_index, node.hard_state
+        if isinstance(node, Node):
+            node.raft.awaits_commits = self._has_waiting_clients
+
+    def _has_waiting_clients(self, peer: str) -> bool:
+        """Return whether a peer has subscribers or blocked clients, which any entry may be for; hot."""
+        prefix = peer.encode() + SEPARATOR
+        for table in self._tables_of_waiting:
+            for life, waiting in table.lives.items():
+                if waiting and life.startswith(prefix):
+                    return True
+        return False
 
     def drain(self) -> None:
         """Refuse data commands from now on. Commands in flight finish; blocked and paused clients get an error."""
@@ -247,7 +264,7 @@ class Replica:
         self._update_maxmemory()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
-        self.forwarder.batches.is_enabled = not config.maxmemory_policy.endswith(("-lru", "-lfu"))
+        self.forwarder.reports_uses = config.maxmemory_policy.endswith(("-lru", "-lfu"))
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
         self.machine.replies.bytes_max = config.output_buffer_bytes_max
         self.runner.meter.set_thresholds(config.slowlog_log_slower_than, config.latency_monitor_threshold)

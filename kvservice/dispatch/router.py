@@ -151,6 +151,10 @@ class Router:
         # The forwarder keeps a call behind its session's batches, but nothing keeps a batch behind forwarded calls.
         return not session.away and session.kind == "normal" and self.sends_batches()
 
+    def _asks_for_uses(self, call: Call) -> bool:
+        """Return whether a call may ask how a key is used, which only the leader knows for all nodes."""
+        return self.forwarder.reports_uses and any(spec.name.startswith("object|") for spec in call.specs)
+
     def enqueue(self, call: Call, payload: bytes) -> None:
         """Add a call to the open batch, or forward it; hot.
 
@@ -281,7 +285,7 @@ class Router:
                 # The pending calls are from an earlier leadership, or are being retried, or nothing may join them.
                 return False
             # They are reads. Rounds end in order, so these may join the next one.
-        elif self.is_forwarding and not self._may_batch_on_follower(session):
+        elif self.is_forwarding and (not self._may_batch_on_follower(session) or self._asks_for_uses(call)):
             # Reads and writes share the stream to the leader, which keeps their order.
             session.add_pending()
             session.lane = lane
@@ -412,17 +416,22 @@ class Router:
 
     def send_off(self, batch: Batch) -> None:
         """Propose the writes of a batch of scripts. If there are none, answer it after a ReadIndex round."""
+        # The writes that waited go before the next scripts, or a steady stream of scripts would starve them. Both
+        # entries share one sync.
+        waiting = self._open
+        has_next = waiting is not None
         try:
             if batch.payload:
-                self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms)
+                self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms, waits=has_next)
                 self._proposed = batch
             else:
                 self.node.read(batch)
         except ReplicationError as error:
             self._not_taken(batch, error)
-        # The writes that waited go before the next scripts, or a steady stream of scripts would starve them.
         if self._open is not None:
             self._propose(self._open)
+        if has_next and self._proposed is not waiting:
+            self.node.flush()
 
     def _overdue(self, batch: Batch) -> None:
         """Stop waiting for the batch that was proposed before ``batch``."""

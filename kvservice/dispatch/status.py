@@ -22,9 +22,11 @@ class ReplicaStatus:
 
     __slots__ = (
         "hard_state_at_start",
+        "is_cut_off",
         "last_index_at_start",
         "maxmemory",
         "node",
+        "on_cut_off",
         "on_leader_change",
         "on_removed",
         "refusal",
@@ -46,6 +48,10 @@ class ReplicaStatus:
         """
         self.on_removed: list[Callable[[bool], None]] = []
         """Called with False when this node learns that it was removed, and with True once a second from then on."""
+        self.is_cut_off = False
+        """Whether this node has had no leader for some seconds, and sends its clients away (cluster/cut_off)."""
+        self.on_cut_off: list[Callable[[], None]] = []
+        """Called once a second while ``is_cut_off``."""
 
     def is_log_behind(self) -> bool:
         """Return whether writes arrive faster than the log commits them, so that further ones are refused; hot."""

@@ -282,8 +282,8 @@ class Connection(Session, asyncio.Protocol):
         if (
             self.pending
             or self.held
-            # A command that the front has batched could not be sent again if its slot moved.
-            or (self._connections.has_other_shards and self.routing is Routing.RELAYED)
+            # If its slot moves, a command that the front has batched cannot always be sent again (shards/unrouted).
+            or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_rights
             or self.no_touch
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.

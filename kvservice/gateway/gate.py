@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 from kvservice.dispatch.connections import Connections
 from kvservice.gateway.connection import Connection
-from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_by_spec
+from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
@@ -142,12 +142,12 @@ class Gate:
         """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""
         if session.forbids is None:
             return None
-        specs = self._replica.runner.groups.specs
         user = self._connections.this_node.rights.find(session.user)
+        specs = self._replica.runner.groups.specs
         if user is None:
             return [NO_KEY] * len(specs)
         if user not in self._prefixes:
-            self._prefixes[user] = prefixes_by_spec(user, specs)
+            self._prefixes[user] = [prefixes_of(user)[spec] for spec in specs]
         return self._prefixes[user]
 
     def _read_again(self, session: Session, text: bytes) -> None:

@@ -52,8 +52,14 @@ class Refusal(asyncio.Protocol):
         transport.close()
 
 
+class SentinelConnection(Connection):
+    """A connection to ``sentinel_addr`` (node/commands/sentinel)."""
+
+    is_sentinel = True
+
+
 class Listener:
-    """The RESP listeners: the plain port and the cluster port, each with and without TLS, and the Unix socket."""
+    """The RESP listeners: the plain and the cluster port, each also with TLS, the Sentinel port and the Unix socket."""
 
     def __init__(self, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
         self._connections = connections
@@ -61,7 +67,7 @@ class Listener:
         self._loop = loop
         self.port = 0
         self.addresses: dict[str, HostPort] = {}
-        """Of the optional ports that are configured: resp_tls, cluster and cluster_tls."""
+        """Of the optional ports that are configured: resp_tls, sentinel, cluster and cluster_tls."""
         self._limits = Limits()
         self._outbox = Outbox(loop.call_soon)
         self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
@@ -96,6 +102,10 @@ class Listener:
             listeners = await self._bind("resp_tls", config.resp_tls_addr)
             self._open("resp_tls", listeners)
             self._listen_with_tls("resp_tls", listeners, Connection)
+        if config.sentinel_addr is not None:
+            listeners = await self._bind("sentinel", config.sentinel_addr)
+            self._open("sentinel", listeners)
+            await self._listen(listeners, SentinelConnection)
         unopened = {}
         for plane, wanted in (("cluster", config.cluster_addr), ("cluster_tls", config.cluster_tls_addr)):
             if wanted is not None:

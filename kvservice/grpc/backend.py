@@ -159,3 +159,8 @@ class Backend:
         """End every session."""
         for session in list(self._open):
             session.close()
+
+    def end_waiting(self) -> None:
+        """End the sessions that wait for an element, a lock or the like."""
+        for session in [each for each in self._open if each.awaited is not None]:
+            session.close()

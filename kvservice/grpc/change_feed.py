@@ -31,7 +31,7 @@ from typing import Final
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.errors import Loading, Moved, RedanError, RequestError, ShuttingDown, WrongPassword
+from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown, WrongPassword
 from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.changes import CHANGES_TOGETHER
@@ -123,6 +123,7 @@ class ChangeFeedService:
         self._machine.shards.on_move.append(self._slots_moved)
         backend.replica.this_node.rights.on_change.append(self._rights_changed)
         backend.replica.divergence.on_refusing.append(self._rights_changed)
+        backend.replica.status.on_cut_off.append(self._rights_changed)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
         """Stream changes until the client disconnects."""
@@ -215,7 +216,9 @@ class ChangeFeedService:
         return Compacted(self._index_base + index + 1, text)
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
-        """Raise if the caller may not read the whole key range, or if this node has diverged."""
+        """Raise if the caller may not read the whole key range, or if this node has diverged or is cut off."""
+        if self._backend.replica.status.is_cut_off:
+            raise CutOff
         if (refusal := self._backend.replica.divergence.refusal) is not None:
             raise type(refusal)
         rights = self._backend.replica.this_node.rights

@@ -122,6 +122,7 @@ class ApiServer:
         self._backend: Backend | None = None
         self._fast_path: FastPath | None = None
         replica.status.on_removed.append(self._removed)
+        replica.status.on_cut_off.append(self._cut_off)
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
@@ -241,12 +242,20 @@ class ApiServer:
             _register_reflection(server, names)
 
     def _removed(self, _is_repeated: bool) -> None:
-        """End the calls that wait for this node, and make clients connect again. grpc.aio cannot do the latter."""
+        self._ask_clients_to_reconnect()
+        if self._backend is not None:
+            self._backend.end_all()
+
+    def _cut_off(self) -> None:
+        self._ask_clients_to_reconnect()
+        if self._backend is not None:
+            self._backend.end_waiting()
+
+    def _ask_clients_to_reconnect(self) -> None:
+        """Let a load balancer choose a node again; running calls go on. grpc.aio cannot do this."""
         for server in self._servers:
             if isinstance(server, FrontServer):
                 server.front.announce_stop()
-        if self._backend is not None:
-            self._backend.end_all()
 
     async def stop(self) -> None:
         """End every call and close; may be called twice, and without a start."""

@@ -6,6 +6,9 @@ bytes instead of a dict's 90, deleting a key needs no cleanup, and the table gro
 A cell holds the time of the last access in 64 ms steps, or under LFU the minute (24 bits) and Redis's counter (8 bits).
 Zero means no access since tracking began.
 
+Only the leader evicts, but followers answer reads. So the table also keeps the checksums of its latest reads, which a
+follower sends to the leader (dispatch/forwarding/key_uses).
+
 Guarantees: nothing here is replicated state: it is not in digests or snapshots, and no write depends on it.
 Leaves to the caller: a clock that does not run backwards.
 Reference: Redis's LFU, a logarithmic counter that drops by one per decay time; "Using Redis as an LRU cache".
@@ -15,7 +18,7 @@ from __future__ import annotations
 
 from array import array
 from binascii import crc32
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 CELLS_MIN: Final = 1024
@@ -28,6 +31,8 @@ MINUTE_MS: Final = 60_000
 LFU_START: Final = 5
 """The counter of a new key, so that it is not evicted first."""
 LFU_MAX: Final = 255
+RECENT_USES: Final = 4096
+"""How many reads are kept for the leader. Of more, it gets the latest. state_machine/fast_path has the same number."""
 
 
 class AccessTable:
@@ -43,6 +48,7 @@ class AccessTable:
         "lfu_log_factor",
         "mask",
         "origin_ms",
+        "recent",
     )
 
     def __init__(
@@ -64,6 +70,8 @@ class AccessTable:
         self.fraction = fraction
         self.lfu_log_factor = lfu_log_factor
         self.lfu_decay_minutes = lfu_decay_minutes
+        self.recent = array("I", bytes(4 * (RECENT_USES + 1)))
+        """A ring of the checksums of keys that were read, and then how many were put into it, up to twice its size."""
         self.clear()
 
     def clear(self) -> None:
@@ -86,13 +94,30 @@ class AccessTable:
             self.cells *= 2
         self.mask = len(self.cells) - 1
 
-    def touch(self, key: bytes, now_ms: int) -> None:
+    def touch(self, key: bytes, now_ms: int, *, is_read: bool = False) -> None:
         """Record an access to a key. Hot path while tracking."""
-        cell = crc32(key) & self.mask
+        checksum, recent = crc32(key), self.recent
+        if is_read:
+            count = recent[RECENT_USES]
+            recent[count % RECENT_USES] = checksum
+            recent[RECENT_USES] = count + 1 if count + 1 < 2 * RECENT_USES else RECENT_USES
+        self.touch_all((checksum,), now_ms)
+
+    def touch_all(self, checksums: Iterable[int], now_ms: int) -> None:
+        """Record accesses to the keys with these CRC-32 checksums."""
+        cells, mask = self.cells, self.mask
         if self.lfu:
-            self.cells[cell] = self._used(self.cells[cell], now_ms)
+            for checksum in checksums:
+                cells[checksum & mask] = self._used(cells[checksum & mask], now_ms)
         else:
-            self.cells[cell] = (now_ms - self.origin_ms) >> STEP_BITS & 0xFFFFFFFF
+            step = (now_ms - self.origin_ms) >> STEP_BITS & 0xFFFFFFFF
+            for checksum in checksums:
+                cells[checksum & mask] = step
+
+    def take_recent(self) -> array[int]:
+        """Return the checksums of the keys that were read since the last call."""
+        count, self.recent[RECENT_USES] = self.recent[RECENT_USES], 0
+        return self.recent[: min(count, RECENT_USES)]
 
     def _used(self, cell: int, now_ms: int) -> int:
         minute = self._minute(now_ms)

@@ -90,9 +90,13 @@ cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) no
 
 
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept:
-    """Return whether a key starts with one of the prefixes."""
+    """Return whether a key starts with one of the prefixes, or matches a function among them (node/acl/prefixes)."""
     cdef Py_ssize_t length
     for prefix in prefixes:
+        if type(prefix) is not bytes:
+            if prefix(key[:size]) is not None:
+                return True
+            continue
         length = PyBytes_GET_SIZE(prefix)
         if length <= size and memcmp(key, PyBytes_AS_STRING(prefix), length) == 0:
             return True

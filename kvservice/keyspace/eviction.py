@@ -107,7 +107,7 @@ class Evictor:
                 db.access.lfu_log_factor = lfu_log_factor
                 db.access.lfu_decay_minutes = lfu_decay_minutes
 
-    def touch(self, db_index: int, keys: Sequence[bytes], now_ms: int) -> None:
+    def touch(self, db_index: int, keys: Sequence[bytes], now_ms: int, *, is_read: bool = False) -> None:
         """Record accesses to keys. Hot path while tracking."""
         db = self._databases[db_index]
         access = db.access
@@ -116,7 +116,7 @@ class Evictor:
         if access.is_short_of(db.key_count):
             access.reserve(db.key_count)
         for key in keys:
-            access.touch(key, now_ms)
+            access.touch(key, now_ms, is_read=is_read)
 
     def victims(self, bytes_needed: int, now_ms: int, count_max: int = VICTIMS_MAX) -> list[Victim]:
         """Choose keys whose removal frees about ``bytes_needed``; fewer if none are left or ``count_max`` is

@@ -41,6 +41,13 @@ def is_clustered(node: ThisNode, session: Session | None = None) -> bool:
     )
 
 
+def mode_of(node: ThisNode, session: Session | None) -> str:
+    """Return the mode that INFO and HELLO report to a client."""
+    if session is not None and session.is_sentinel:
+        return "sentinel"
+    return "cluster" if is_clustered(node, session) else "standalone"
+
+
 def endpoint_of(address: str) -> Endpoint:
     """Return host and port of ``host:port``; an IPv6 host comes without brackets."""
     host, _, port = address.rpartition(":")

@@ -155,6 +155,10 @@ class GroupPort(Protocol):
         """Whether the node was removed from its cluster, and so refuses data commands."""
 
     @property
+    def is_master(self) -> bool:
+        """Whether clients that look for a writable node should use this one: it is neither removed nor cut off."""
+
+    @property
     def durable_index(self) -> int:
         """Index of the last entry that is on this node's own disk."""
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from kvservice.node.acl.checks import CHANNEL as OF_CHANNEL
 from kvservice.node.acl.checks import COMMAND, KEY
 from kvservice.node.acl.log import AUTH
-from kvservice.node.cluster_shape import followers, is_clustered, shard_id
+from kvservice.node.cluster_shape import followers, is_clustered, mode_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
@@ -89,7 +89,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("redan_version", lambda _: REDAN_VERSION),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),
-        Figure("redis_mode", lambda r: "cluster" if is_clustered(r.node, r.session) else "standalone"),
+        Figure("redis_mode", lambda r: mode_of(r.node, r.session)),
         Figure("os", lambda _: f"{platform.system()} {platform.release()} {platform.machine()}"),
         Figure("arch_bits", lambda _: 64 if sys.maxsize > 1 << 32 else 32),
         *_always("POSIX clock_gettime", "monotonic_clock"),
@@ -312,12 +312,12 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("acl_access_denied_channel", lambda r: r.node.rights.log.counts[OF_CHANNEL],
                "redan_acl_denied_channels_total", "Commands refused because the user has no right to a channel."),
     ],
-    # The offset is the position in the log. A node that was removed from its cluster says what a replica without a
+    # The offset is the position in the log. A node that is removed or cut off says what a replica without a
     # master says, so that a client which looks for a writable node goes elsewhere.
     "Replication": [
-        Figure("role", lambda r: "slave" if r.node.group.is_removed else "master"),
+        Figure("role", lambda r: "master" if r.node.group.is_master else "slave"),
         *(
-            Figure(field, lambda r, value=value: value if r.node.group.is_removed else None)  # type: ignore[misc]
+            Figure(field, lambda r, value=value: None if r.node.group.is_master else value)  # type: ignore[misc]
             for field, value in {"master_host": "", "master_port": 0, "master_link_status": "down",
                                  "master_last_io_seconds_ago": -1, "master_sync_in_progress": 0,
                                  "slave_read_only": 1}.items()

@@ -41,9 +41,12 @@ class StartingNode:
         """Return None: no peer is known yet."""
         return None
 
-    def propose(self, _kind: int, _payload: bytes, _batch: object, _stamp_ms: int = 0) -> int:
+    def propose(self, _kind: int, _payload: bytes, _batch: object, _stamp_ms: int = 0, *, waits: bool = False) -> int:
         """Refuse: nothing can be appended yet."""
         raise Stopped
+
+    def flush(self) -> None:
+        """Do nothing: there are no entries to write yet."""
 
     def read(self, _batch: object) -> None:
         """Refuse: the state is not loaded yet."""
@@ -71,6 +74,7 @@ class StartingGroup:
     role = "follower"
     is_quarantined = False
     is_removed = False
+    is_master = True
     durable_index = 0
     agreement = "unknown"
     checkpoint: tuple[int, int] | None = None

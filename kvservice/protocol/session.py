@@ -55,6 +55,8 @@ class Session:
     """Whether the session is a whole network connection, and not one call on it."""
     is_tls = False
     """Whether the client is connected over TLS."""
+    is_sentinel = False
+    """Whether the client is connected to ``sentinel_addr``."""
     is_early = False
     """Whether the client connected without a password before the node had caught up (node/acl/users)."""
     kind = "normal"

@@ -153,6 +153,10 @@ class Config(BaseModel):
     admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Listen address for console, HTTP API, metrics, probes.")
     admin_hosts: HostNames = _node((), "Host names that the console and the HTTP API accept, besides localhost.")
     resp_tls_addr: OptionalListening = _node(None, "TLS listen address for Redis clients, in addition to resp_addr.")
+    sentinel_addr: OptionalListening = _node(
+        None, "Listen address for Sentinel clients that check the roles of servers, such as Predis and "
+        "StackExchange.Redis. Others can use resp_addr.",
+    )  # fmt: skip
     cluster_addr: OptionalListening = _node(
         None, "Listen address for Redis Cluster clients of a cluster with shards. It answers MOVED for the keys "
         "of other shards, whereas resp_addr relays them.",
@@ -262,6 +266,11 @@ class Config(BaseModel):
     leader_wait_ms: Whole = _cluster(
         2000, "How long a command waits for a leader before it fails with CLUSTERDOWN. Keep it below the clients' "
         "timeout, or they will retry the command themselves.", unit="milliseconds", mutable=True, ge=0, le=600_000,
+    )  # fmt: skip
+    cut_off_after_ms: Whole = _cluster(
+        5000, "After this long without a leader, a node closes the connections that need one, so that their clients "
+        "try another node; 0 disables that. It waits at least for leader_wait_ms and outcome_timeout_ms.",
+        unit="milliseconds", ge=0, le=86_400_000,
     )  # fmt: skip
     outcome_timeout_ms: Whole = _cluster(
         2000, "How long a write waits for its outcome after the leader is lost, before it fails with UNKNOWN. Keep it "

@@ -2,7 +2,8 @@
 
 A *relayed* session's commands are admitted here, so MULTI queues here too. They then run in rounds (shards/relay), also
 those of this shard, so that each can be sent again if its slot moves. A blocking command, a node command and a write
-without keys run alone, after everything before them has been answered.
+without keys run alone, after everything before them has been answered. While the plan is done, the compiled front runs
+the simple commands for this shard's keys itself, and they do not come here.
 
 A *redirected* session's commands take the ordinary path if this shard owns their slots. Others are refused with Moved,
 but first held for a while if their slot is on its way here, so that the client is not sent back and forth.
@@ -62,8 +63,9 @@ class ShardRouting:
     def _map_changed(self) -> None:
         connections, plan = self._connections, self._map.plan
         has_others = plan is not None and (self._map.number != HOME or sum(each.may_own for each in plan.shards) > 1)
-        if has_others != connections.has_other_shards:
-            connections.has_other_shards = has_others
+        may_lose_slots = has_others and plan is not None and not plan.is_done
+        if (has_others, may_lose_slots) != (connections.has_other_shards, connections.may_lose_slots):
+            connections.has_other_shards, connections.may_lose_slots = has_others, may_lose_slots
             self._unrouted.follow()
             # The compiled front asks again whether it may serve each connection itself.
             for session in connections.this_node.sessions.values():

@@ -1,4 +1,4 @@
-"""Completes the commands that took the ordinary path because this node did not know of other shards yet.
+"""Completes the commands that took the ordinary path because this node did not know yet that slots would move.
 
 Such a command can run after slots have left: it was under way when the plan changed, or it was forwarded by a follower
 that lags. It is then refused with Moved, or, if it has no keys, covers only this shard. The replies of its session are

@@ -82,6 +82,7 @@ class ClientSession(Session):
     """The server side of a connection. ``sent`` has the unanswered operations in order, None for unchecked ones."""
 
     may_subscribe = True
+    is_connection = True
 
     def __init__(self, session_id: int, client: Client, incarnation: int) -> None:
         super().__init__(session_id, client.name, "", 0.0)

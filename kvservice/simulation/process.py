@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
 from kvservice.cluster.state_loader import StateLoader
 from kvservice.errors import RedanError
@@ -98,6 +99,7 @@ class Process:
         has_front = self.world.has_fronts and not self.state.replica.runner.is_stale and host.random.random() < 0.8
         self.front = SimulatedFront(self.state, self.world.count) if has_front else None
         self.snapshot_files = SimulatedSnapshots(self)
+        self._cut_off = CutOffDetector(self.state.replica.status, self.state.config)
         self._tick_us = int(host.world.tick_us * host.drift)
         self.is_up = False
         """Whether startup is complete, so that the node ticks and is on the network."""
@@ -253,6 +255,7 @@ class Process:
         due = passed_us // self._tick_us
         self._ticked_us += due * self._tick_us
         self.node.pass_ticks(due)
+        self._cut_off.passed(due)
 
     def skip_ticks(self) -> None:
         """After a pause, leave only one tick due, as cluster/ticks does."""
@@ -366,6 +369,9 @@ class Process:
             session.is_stale = False if self.state.replica.runner.is_stale else None
         self._sessions = [known for known in self._sessions if not known.is_closed or known.pending]
         self._sessions.append(session)
+        known = self.state.replica.this_node.sessions
+        known.clear()
+        known.update({each.id: each for each in self._sessions if not each.is_closed})
         return session
 
     def read_from(self, session: ClientSession, data: bytes) -> None:
@@ -378,6 +384,7 @@ class Process:
         parsed = session.parser.feed(data)
         assert parsed.error is None, parsed.error
         if parsed.commands:
+            session.last_name = parsed.commands[-1][0]
             self.state.connections.submit(session, parsed.commands, parsed.raw, parsed.are_alike)
 
     def close_session(self, session: ClientSession) -> None:

@@ -22,6 +22,7 @@ cdef class FastPath:
     cdef Py_ssize_t hits
     cdef Py_ssize_t misses
     cdef object _access
+    cdef uint32_t* _recent  # of ``_access``, while that is not None
     cdef Py_buffer _cells  # of ``_access``, while that is not None
     cdef uint32_t _mask
     cdef uint32_t _step
@@ -59,4 +60,4 @@ cdef class FastPath:
     cdef bint _needs_notification(self, object key, PyObject* expiry_times) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1
     cdef void _touch_all(self, const Command* command) noexcept
-    cdef void _touch(self, const char* key, Py_ssize_t size) noexcept
+    cdef void _touch(self, const char* key, Py_ssize_t size, bint is_read) noexcept

@@ -74,6 +74,9 @@ from kvservice.state_machine.spec_table cimport (
 from kvservice.keyspace.pausing import pause
 from replication.feature_level import LEVEL_3
 
+cdef enum:
+    RECENT_USES = 4096  # as in keyspace/access
+
 cdef extern from *:
     """
     #define redan_prefetch(place) __builtin_prefetch(place)
@@ -205,6 +208,8 @@ cdef class FastPath:
             access.reserve(key_count)
         PyObject_GetBuffer(access.cells, &self._cells, PyBUF_WRITABLE)
         self._mask = access.mask
+        # The array is never resized, and ``_access`` keeps it alive.
+        self._recent = <uint32_t*><size_t>access.recent.buffer_info()[0]
         cdef long long since_ms = wall_clock_ms - <long long>access.origin_ms
         self._step = <uint32_t>(since_ms >> 6)
         self._counts_use = access.lfu
@@ -489,7 +494,7 @@ cdef class FastPath:
             return expiry_ms <= self._stamp_ms
         found[0] = dict_item(list_item(<PyObject*>self._values, slot), <PyObject*>name)
         if self._access is not None:
-            self._touch(key, size)
+            self._touch(key, size, True)
         return True
 
     cdef bint _needs_notification(self, object key, PyObject* expiry_times) except -1:
@@ -530,7 +535,7 @@ cdef class FastPath:
             if self._notifications is not None:
                 self._notifications.happened(self._db, b"$", b"set", key)
         if self._access is not None:
-            self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+            self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), False)
         return 0
 
     cdef void _touch_all(self, const Command* command) noexcept:
@@ -540,13 +545,17 @@ cdef class FastPath:
             return
         begin_keys(&keys, command, &self.calls.specs)
         while next_key(&keys):
-            self._touch(keys.key, keys.key_size)
+            self._touch(keys.key, keys.key_size, not self.calls.specs.specs[command.spec].is_write)
 
-    cdef void _touch(self, const char* key, Py_ssize_t size) noexcept:
+    cdef void _touch(self, const char* key, Py_ssize_t size, bint is_read) noexcept:
         """Update the LRU or LFU data of a key, as keyspace/access does."""
         cdef uint32_t cell, counter, idle_minutes
-        cdef uint32_t place = crc32_at(key, size) & self._mask
+        cdef uint32_t checksum = crc32_at(key, size), count = self._recent[RECENT_USES]
+        cdef uint32_t place = checksum & self._mask
         cdef uint32_t* cells = <uint32_t*>self._cells.buf
+        if is_read:
+            self._recent[count % RECENT_USES] = checksum
+            self._recent[RECENT_USES] = count + 1 if count + 1 < 2 * RECENT_USES else RECENT_USES
         if not self._counts_use:
             cells[place] = self._step
             return

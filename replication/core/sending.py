@@ -14,6 +14,7 @@ Reference: Raft thesis, sections 3.5, 5.3, 6.4 and 10.2.1 (appends go out before
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from replication.core.messages import AppendEntries, Entry, Fetch, Heartbeat, InstallSnapshot, ReadReady
@@ -43,6 +44,8 @@ def compose(raft: RaftState) -> None:
     reached = send_appends(raft, raft.settings.coalesce_bytes)
     if reads.joined:
         ask_for_round(raft, reached)
+    if raft.awaits_commits is not None:
+        send_commit_index(raft, raft.awaits_commits)
 
 
 def ask_for_round(raft: RaftState, reached: set[str]) -> None:
@@ -86,11 +89,11 @@ def send_heartbeats(raft: RaftState) -> None:
         send_heartbeat(raft, peer, progress)
 
 
-def send_commit_index(raft: RaftState) -> None:
-    """Send the commit index to peers that have not received it in an append."""
+def send_commit_index(raft: RaftState, is_wanted_by: Callable[[str], bool] = bool) -> None:
+    """Send the commit index to peers that have not received it in an append; by default to all of them."""
     committed = raft.log.committed
     for peer, progress in raft.progress.items():
-        if progress.commit_sent < committed and progress.match > progress.commit_sent:
+        if progress.commit_sent < committed and progress.match > progress.commit_sent and is_wanted_by(peer):
             send_heartbeat(raft, peer, progress)
 
 

@@ -40,6 +40,7 @@ class RaftState:
     __slots__ = (
         "acknowledged_leader",
         "acknowledged_round",
+        "awaits_commits",
         "busy_ticks",
         "configuration",
         "election_elapsed",
@@ -165,6 +166,8 @@ class RaftState:
         """Peers that lost entries, each with the index of the no-op that must be committed without it."""
         self.reads = ReadRounds()
         self.transferee: str | None = None
+        self.awaits_commits: Callable[[str], bool] | None = None
+        """Returns whether a peer gets each new commit index at once, and not with the next append or tick."""
         self.term_start_index = 0
         """The index of the leader's first no-op."""
         self.pending_configuration_index = 0

@@ -18,16 +18,20 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
+
+import redis
 
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.process import TIMEOUT_S
 
 CLONE_NEWNET: Final = 0x40000000
 NAMESPACES: Final = Path("/run/netns")
 PEER_PORT: Final = 7401
+CLIENT_PORTS: Final = {"resp": 6379, "grpc": 7400, "admin": 7402}
 NOBODY: Final = "02:00:00:00:00:fe"
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -183,3 +187,52 @@ class NamespaceCluster(ClusterProcesses):
     ) -> None:
         super().__exit__(kind, error, trace)
         self.links.remove()
+
+
+class ReachableCluster(NamespaceCluster):
+    """Three nodes in namespaces, whose clients are in a fourth. This thread is in it, with all that it starts.
+
+    gRPC's threads are not, so only other processes may make gRPC calls.
+    """
+
+    def __init__(self, folder: Path, *options: str, password: str | None = None) -> None:
+        self.folder, self.options, self._password = folder, options, password
+        names = ["n1", "n2", "n3"]
+        self.links = NamespaceLinks([*names, "clients"])
+        members = ",".join(f"{name}={self.links.address(name)}:{PEER_PORT}" for name in names)
+        options += ("--requirepass", password) if password else ("--protected-mode", "no")
+        self.nodes = {}
+        for name in names:
+            own = [f"--{plane}-addr={self.links.address(name)}:{port}" for plane, port in CLIENT_PORTS.items()]
+            own += ["--initial-cluster", members]
+            self.nodes[name] = NamespaceNode(name, folder / name, self.links, *own, *options)
+        self._stack = ExitStack()
+
+    def __enter__(self) -> ReachableCluster:
+        super().__enter__()
+        self._stack.enter_context(inside(self.links.namespace("clients")))
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stack.close()
+        super().__exit__(kind, error, trace)
+
+    def client_of(self, node: ClusterNode) -> redis.Redis:
+        """Return a Redis client of a node."""
+        return redis.Redis(*node.addresses["resp"], password=self._password, socket_timeout=TIMEOUT_S)
+
+    def leader_first(self) -> list[ClusterNode]:
+        """Return the nodes, beginning with the leader."""
+        client = self.client_of(self.nodes["n1"])
+        self.until(lambda: client.set("leader", "is known"), "a leader")
+        leader = client.info("raft")["raft_leader"]
+        return sorted(self.nodes.values(), key=lambda node: node.name != leader)
+
+
+def cut_off(cluster: Any, node: ClusterNode) -> None:
+    """Cut all links between a node and the other members, in both directions."""
+    for other in cluster.nodes.keys() - {node.name}:
+        cluster.links.cut(node.name, other)
+        cluster.links.cut(other, node.name)

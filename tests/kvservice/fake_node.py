@@ -46,7 +46,7 @@ class QueueNode:
         """Batches of reads whose round has not ended."""
         self.queued: deque[tuple[Entry, object]] = deque()
         self.log: list[Entry] = []
-        self.is_stopped = False
+        self.is_stopped = self.is_entry_waiting = False
         self.is_sole_voter = True
         self.now_ms = START_MS
         self.bytes_pending = 0
@@ -70,13 +70,18 @@ class QueueNode:
         """Entries that wait for ``commit``."""
         return len(self.queued)
 
-    def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0) -> int:
+    def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0, *, waits: bool = False) -> int:
         """Queue an entry."""
         self._check()
         entry = Entry(self.term, len(self.log) + 1, kind, stamp_ms or self.now_ms, payload)
         self.log.append(entry)
         self.queued.append((entry, batch))
+        self.is_entry_waiting = waits
         return entry.index
+
+    def flush(self) -> None:
+        """Learn that no proposal follows the one that waits."""
+        self.is_entry_waiting = False
 
     def applied(self) -> None:
         """Learn that a long entry has ended."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replication.core.membership import Configuration
-from replication.core.messages import AppendReply, Heartbeat
+from replication.core.messages import AppendReply, EntryKind, Heartbeat
 from tests.replication.node_bench import append, entry, follower, leader
 
 
@@ -62,3 +62,28 @@ def test_a_round_is_needed_for_a_peer_that_has_lost_data_and_before_the_first_co
     assert (bench.node.confirms_reads_of("n2"), bench.node.confirms_reads_of("n3")) == (False, True)
     bench.node.raft.term_start_index = bench.node.commit_index + 1
     assert not bench.node.confirms_reads_of("n3")
+
+
+def test_a_peer_that_awaits_commits_learns_of_each_at_once_and_the_other_does_not() -> None:
+    bench = leader()
+    bench.node.raft.awaits_commits = lambda peer: peer == "n3"
+    bench.hear(AppendReply(1, True, 1, 0, 0, 0), sender="n3")
+    index = bench.propose()
+    bench.report_all()
+    bench.wire.sent.clear()
+    for sender in ("n2", "n3"):
+        bench.hear(AppendReply(1, True, index, 0, 0, 0), sender=sender)
+    assert [(peer, type(sent), sent.commit_index) for peer, sent in bench.wire.sent] == [("n3", Heartbeat, index)]
+
+
+def test_an_entry_that_waits_shares_the_write_of_the_next_or_goes_alone_when_flushed() -> None:
+    bench = leader()
+    bench.log.appended.clear()
+    bench.node.propose(EntryKind.COMMANDS, b"first", None, waits=True)
+    bench.propose(b"second")
+    bench.node.propose(EntryKind.COMMANDS, b"third", None, waits=True)
+    bench.node.flush()
+    assert [[each.payload for each in entries] for _, entries, _ in bench.log.appended] == [
+        [b"first", b"second"],
+        [b"third"],
+    ]

@@ -73,6 +73,21 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
     writer.close()
 
 
+@pytest.mark.parametrize("rules", RULES)
+async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
+    chance = random.Random(rules)
+    user = User.read(TABLE, rules.encode())
+    reader, writer = await logged_in(node, f"{rules.partition(' (')[0]} +eval {''.join(rules.partition('(')[1:])}")
+    script = b"local r = redis.pcall(unpack(ARGV)) return type(r) == 'table' and r.err and r.err:find('ACL fail') or 0"
+    specs = [spec for spec in node.server.replica.runner.groups.specs if spec.group != "transactions"]
+    for _ in range(500):
+        command = some_command(chance, specs)
+        writer.write(encode_command([b"EVAL", script, b"0", *command]))
+        is_denied = denial(user, TABLE, TABLE.spec_for(command), command) is not None
+        assert (int((await reader.readline())[1:]) > 0) == is_denied, command
+    writer.close()
+
+
 @pytest.mark.parametrize("rules", [*RULES, "~* +@all -multi", "~* +@all -exec"])
 async def test_a_transaction_runs_only_if_the_rules_allow_all_of_it(node: LocalServer, rules: str) -> None:
     chance = random.Random(rules)

@@ -17,12 +17,15 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from shutil import which
 from textwrap import dedent
-from time import sleep
+from time import monotonic, sleep
 from typing import Final, NamedTuple
 
 import pytest
 
+from tests.harness.backups import running
 from tests.harness.client_proxies import PASSWORD, ProxiedCluster
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.links import ReachableCluster, cut_off, has_namespaces
 from tests.harness.process import ROOT
 
 PAGE: Final = ROOT / "docs" / "connect.md"
@@ -50,6 +53,7 @@ COMMANDS: Final = {
 """By the libraries that a program has. A client is named after its library, with a variant after a slash.
 Lettuce-6 is the version that Spring Session brings."""
 SENTINEL_CLIENTS: Final = [f"{library}/sentinel" for library in ("redis-py", "ioredis", "go-redis", "Lettuce")]
+CLUSTER_CLIENTS: Final = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/cluster", "valkey-glide/cluster", "rueidis"]
 
 
 @pytest.fixture
@@ -111,6 +115,7 @@ class Client:
         self.results = program.results
         self.unknown_error = ""
         self.lost_key = ""
+        self.recovered_s = 0.0
         self._process = program.process
         self._cluster = cluster
 
@@ -145,6 +150,7 @@ class Client:
             return any(self.results.get(key, "").isdigit() for key in self.keys[first:])
 
         self._until(succeeds, "a new connection")
+        self.recovered_s = monotonic()
         for key in self.keys:
             self.result(key)
         self.write()
@@ -222,7 +228,7 @@ def fail_over(cluster: ProxiedCluster, clients: Sequence[Client], *, silently: b
 
 
 def test_the_snippets_of_the_page_are_those_of_the_programs() -> None:
-    shown = re.findall(r"^```\w*\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    shown = re.findall(r"^```(?!haproxy)\w+\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     sources = "".join(path.read_text() for path in SOURCES.glob("?lients.*"))
     run = re.findall(r"begin snippet\n(.*?)^\s*(?:#|//) end snippet", sources, re.MULTILINE | re.DOTALL)
     assert sorted(shown) == sorted(map(dedent, run))
@@ -264,10 +270,39 @@ def test_with_the_settings_of_the_page_clients_leave_a_leader_whose_machine_is_g
 
 
 @pytest.mark.tools
+@pytest.mark.root
+@pytest.mark.usefixtures("_installed")
+@pytest.mark.parametrize("cluster_enabled", ["never", "no"])
+def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, cluster_enabled: str) -> None:
+    """With -s, this prints each client's time without service."""
+    if not (which("haproxy") and has_namespaces()):
+        pytest.skip("needs HAProxy, and root for network namespaces")
+    names = [*table(), *SENTINEL_CLIENTS] if cluster_enabled == "never" else CLUSTER_CLIENTS
+    with ReachableCluster(tmp_path, "--cluster-enabled", cluster_enabled, password=PASSWORD) as cluster:
+        nodes = cluster.leader_first()
+        cluster.addresses = ["127.0.0.1:6379", *("{}:{}".format(*node.addresses["resp"]) for node in nodes)]
+        [settings] = re.findall(r"^```haproxy\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+        for number, node in enumerate(nodes, 1):
+            settings = settings.replace(f"10.0.0.{number}:", f"{node.addresses['resp'][0]}:")
+        # All clients begin at the leader.
+        (tmp_path / "haproxy.cfg").write_text(settings.replace("balance leastconn", "balance first"))
+        haproxy = running(tmp_path / "haproxy.log", "haproxy", "-f", tmp_path / "haproxy.cfg")
+        with haproxy, started(cluster, names) as clients:
+            each(clients, Client.write)
+            cut_off(cluster, nodes[0])
+            cut_s = monotonic()
+            each(clients, Client.recover)
+            print("".join(f"\n{client.name}: {client.recovered_s - cut_s:.1f} s" for client in clients))
+        direct = cluster.client_of(nodes[1])
+        for client in clients:
+            acknowledged = [key for key in client.keys if client.results[key].isdigit()]
+            assert direct.mget(acknowledged) == [client.results[key].encode() for key in acknowledged], client.name
+
+
+@pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_cluster_clients_find_the_next_leader(tmp_path: Path) -> None:
-    names = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/cluster", "valkey-glide/cluster", "rueidis"]
-    with ProxiedCluster(tmp_path) as cluster, started(cluster, names) as clients:
+    with ProxiedCluster(tmp_path) as cluster, started(cluster, CLUSTER_CLIENTS) as clients:
         assert fail_over(cluster, clients) <= {"Lettuce-6/cluster"}  # The page warns that 6.6 repeats writes.
 
 
@@ -283,3 +318,20 @@ def test_the_standalone_client_of_glide_cannot_fail_over_between_addresses(tmp_p
         cluster.kill(cluster.node_of_last_increment)
         cluster.leader()
         assert not any(static.result(static.send("plain")).isdigit() for _ in range(2))
+
+
+PREDIS: Final = """
+require 'Predis/autoload.php';
+$client = new Predis\\Client(array_slice($argv, 1), ['replication' => 'sentinel', 'service' => 'mymaster']);
+echo var_export($client->get('key'), true), ' ', $client->incr('key'), ' ', $client->get('key');
+"""
+
+
+@pytest.mark.tools
+def test_predis_reads_and_writes_through_the_sentinel_port(tmp_path: Path) -> None:
+    if not Path("/usr/share/php/Predis").exists():
+        pytest.skip("make client-tools installs Predis")
+    with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never", "--sentinel-addr", "127.0.0.1:0") as cluster:
+        sentinels = ["tcp://{}:{}".format(*node.addresses["sentinel"]) for node in cluster.running()]
+        ran = subprocess.run(["php", "-r", PREDIS, *sentinels], capture_output=True, text=True, check=False)
+    assert ran.stdout == "NULL 1 1", ran.stderr

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
 import redis
 
+from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
 
 LIMIT = 16 * 1024 * 1024
@@ -91,3 +93,20 @@ def test_a_limit_that_was_set_outlives_stops_kills_and_new_flags_until_it_is_tak
         assert client.info("memory")["maxmemory"] == 7 << 20
         assert client.config_set("maxmemory", "")
         assert client.config_get("maxmemory") == {"maxmemory": str(6 << 20)}
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
+def test_keys_that_are_hot_only_at_a_follower_survive_eviction(tmp_path, policy):
+    with ClusterProcesses(tmp_path, 3, "--maxmemory", "4mb", "--maxmemory-policy", policy) as cluster:
+        reader, writer = (node.client() for node in cluster.followers())
+        hot = [f"hot:{number}" for number in range(50)]
+        reader.mset(dict.fromkeys(hot, "v" * 1000))
+        for turn in range(40):
+            assert all(reader.mget(hot)), turn
+            # The LRU clock has steps of 64 ms.
+            time.sleep(0.07)
+            pipeline = writer.pipeline(transaction=False)
+            for number in range(250):
+                pipeline.set(f"cold:{turn}:{number}", "v" * 1000)
+            pipeline.execute()
+        assert cluster.leader().client().info("stats")["evicted_keys"] > 5000

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvservice.dispatch.forwarding.key_uses import record_uses
 from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
@@ -240,6 +241,8 @@ class ForwardedStream:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
+        if request.uses:
+            record_uses(replica.machine.databases, request.uses, replica.runner.wall_clock_ms())
         for call in request.calls:
             if self.is_refusing:
                 self.returned(call.call_id)

@@ -35,6 +35,7 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.forwarding.key_uses import take_uses
 from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, PendingCall, arrival
 from kvservice.dispatch.forwarding.script_reads import ForwardedReads
 from kvservice.dispatch.forwarding.sent_batches import SentBatches
@@ -82,6 +83,9 @@ class Forwarder:
         """Called with replies from a leader whose shard lacks slots, before they are delivered (shards/unrouted)."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0
+        self._machine = machine
+        self.reports_uses = False
+        """Whether the eviction policy needs the leader to learn which keys are used here."""
         self.batches = SentBatches(machine, status, now, call_later, self._next_id)
         """The router's batches, which share the link with the calls."""
         self._script_reads = ForwardedReads(machine)
@@ -210,7 +214,8 @@ class Forwarder:
         for batch in batches:
             self.calls_sent += 0 if batch.is_read else batch.callers
         origin = self.origin if self.adds_origin_headers else b""
-        return raft_pb2.ForwardRequest(term=self._term, calls=calls, batches=batches, origin=origin)
+        uses = take_uses(self._machine.databases) if self.reports_uses else None
+        return raft_pb2.ForwardRequest(term=self._term, calls=calls, batches=batches, origin=origin, uses=uses)
 
     # -- links --------------------------------------------------------------------------------------------------------
 

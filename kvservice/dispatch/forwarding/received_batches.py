@@ -48,7 +48,6 @@ class ReceivedBatches:
         replica = self._replica
         if (
             replica.status.refusal is not None
-            or not replica.forwarder.batches.is_enabled
             or batch.acl_revision < self._users.revision
             or batch.databases > len(replica.machine.databases)
         ):
@@ -63,6 +62,8 @@ class ReceivedBatches:
         payload = batch.commands
         if replica.connections.on_submit is not None:
             replica.connections.on_submit()
+        if replica.forwarder.reports_uses:
+            replica.note_written(payload)
         return self._admits(payload) and replica.router.enqueue_forwarded(
             ForwardedBatch(self, batch.id, payload), batch.callers
         )

@@ -93,8 +93,6 @@ class SentBatches:
         self._call_later = call_later
         self._next_id = next_id
         self._router: BatchOwner
-        self.is_enabled = True
-        """False while the eviction policy needs the leader to see every use of a key."""
         self.is_linked = False
         self.writes: dict[int, SentWrites] = {}
         """By id, in the order of sending."""
@@ -130,7 +128,6 @@ class SentBatches:
         """Return whether new calls should join batches. Batches that exist can be sent whenever ``is_linked``; hot."""
         return (
             self.is_linked
-            and self.is_enabled
             and self._machine.level >= BATCH_LEVEL
             and self.bytes_pending < PENDING_BYTES_MAX
             # Only the leader publishes the misses of commands that run with an entry.

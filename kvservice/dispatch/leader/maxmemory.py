@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from time import perf_counter, time_ns
 from typing import Final
@@ -26,7 +27,9 @@ from kvservice.commands.internal.txn import TXN, compared_keys
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.leader.admitted_writes import bytes_of
 from kvservice.dispatch.replica import Replica
+from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
+from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -84,6 +87,7 @@ class MemoryLimit:
         self.refresh()
         self.config_changed(POLICY_FIELDS)
         replica.make_room = self.make_room
+        replica.note_written = self._note_written
         replica.evicts_first = self._evicts_first
         replica.this_node.on_config_changed.append(self.config_changed)
 
@@ -202,20 +206,27 @@ class MemoryLimit:
 
     def _touch(self, call: Call) -> None:
         if not call.session.no_touch:
-            now_ms = self._now_ms()
-            for spec, args in zip(call.specs, call.commands, strict=True):
-                self._touch_keys(call.db, spec, args, now_ms)
+            self._touch_keys(call.db, zip(call.specs, call.commands, strict=True), self._now_ms())
 
-    def _touch_keys(self, db: int, spec: CommandSpec, args: Args, now_ms: int) -> None:
-        """Record the use of a command's keys. A script uses none itself; the commands that it calls come here."""
-        if spec.take_apart is None:
-            if spec.touches_keys and not spec.is_script and (keys := spec.keys_of(args)):
-                self._evictor.touch(db, keys, now_ms)
-            return
-        if spec.name.startswith(TXN_NAME):
-            self._evictor.touch(db, compared_keys(args), now_ms)
-        for inner in [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args):
-            if (inner_spec := self._replica.table.spec_for(inner)).name == "select":
-                db = int(inner[1])
-            else:
-                self._touch_keys(db, inner_spec, inner, now_ms)
+    def _note_written(self, payload: bytes) -> None:
+        """Record the uses of keys in a follower's batch of writes. It reports only its reads."""
+        self._touch_keys(0, self._with_specs(decode_commands(payload)), self._now_ms())
+
+    def _with_specs(self, commands: Iterable[Args]) -> Iterator[tuple[CommandSpec, Args]]:
+        return ((self._replica.table.spec_for(args), args) for args in commands)
+
+    def _touch_keys(self, db: int, commands: Iterable[tuple[CommandSpec, Args]], now_ms: int) -> None:
+        """Record the use of the commands' keys. A script uses none itself; the commands that it calls come here."""
+        for spec, args in commands:
+            if spec.take_apart is not None:
+                if spec.name.startswith(TXN_NAME):
+                    self._evictor.touch(db, compared_keys(args), now_ms, is_read=not spec.is_write)
+                inside = [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args)
+                self._touch_keys(db, self._with_specs(inside), now_ms)
+            elif spec.name == "select":
+                with suppress(ValueError, IndexError):  # A script may call it with anything.
+                    db = int(args[1])
+            elif spec.touches_keys and not spec.is_script:
+                # A malformed command fails, and uses no key.
+                with suppress(RequestError):
+                    self._evictor.touch(db, spec.keys_of(args), now_ms, is_read=not spec.is_write)

@@ -21,6 +21,7 @@ from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.values import cost_of
+from kvservice.node.acl.prefixes import PrefixesBySpec
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
@@ -74,6 +75,9 @@ class Host(Protocol):
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what must learn the database and each command of a session's script; None if nothing must."""
 
+    def prefixes_for(self, session: Session) -> PrefixesBySpec:
+        """Return the keys that a restricted session may access with each command."""
+
     @property
     def string_bytes_max(self) -> int:
         """The length to which a command may grow a string."""
@@ -119,8 +123,10 @@ class ScriptCommands:
         self._work = Work()
         self._observer: Callable[[int, CommandSpec, Args], None] | None = None
         self._slot: int | None = None
-        self._checks_each = self._checks_only_slot = False
-        """Whether plain commands need checks too; and, if ``_slot`` is set, whether that is the only one."""
+        self._prefixes: PrefixesBySpec | None = None
+        """The keys that the script's user may access; None if it is unrestricted."""
+        self._checks_each = False
+        """Whether plain commands need checks too. The compiled path makes all but that for memory itself."""
         self.has_written = False
         """Whether the script has written. It is then no longer refused for lack of memory."""
         self.last_error: ErrorReply | None = None
@@ -145,9 +151,9 @@ class ScriptCommands:
         self._session, self._work = session, work
         self._observer = self._host.observer_for(session)
         self._slot = slot
-        self._checks_each = self.is_short_of_memory or session.forbids is not None or self._observer is not None
-        if slot is not None:
-            self._checks_only_slot, self._checks_each = not self._checks_each, True
+        self._prefixes = None if session.forbids is None else self._host.prefixes_for(session)
+        is_observed = self._observer is not None
+        self._checks_each = self.is_short_of_memory or session.forbids is not None or is_observed or slot is not None
         self.has_written, self.last_error = False, None
 
     def _call(self, args: list[bytes], _protocol: int) -> Reply:

@@ -6,7 +6,7 @@ It mirrors ``ScriptCommands._call`` and ``_run`` (commands.py) and the common ca
 Guarantees: the same replies, draft and statistics as the Python fallback.
 """
 
-from kvservice.keyspace.database_compiled cimport Found, look_up, slot_at
+from kvservice.keyspace.database_compiled cimport Found, has_prefix, look_up, slot_at
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from kvservice.keyspace.value_types import VALUE_TYPES
@@ -98,7 +98,7 @@ cdef class PlainCalls:
             size_bytes += len(<bytes?>argument)
         if (
             plain is None
-            or (commands._checks_each and not self.is_in_slot(plain, args))
+            or (commands._checks_each and not self.passes_checks(plain, args))
             or not plain.arity_min <= len(args) <= plain.arity_max
             or size_bytes > <Py_ssize_t>commands._short_bytes
             or (plain.is_write and commands._work.read_only)
@@ -124,22 +124,27 @@ cdef class PlainCalls:
             commands.last_error = reply
         elif plain.is_write:
             commands.has_written = True
+        if commands._observer is not None:
+            commands._observer(self.context.db.index, plain.spec, args)
         return reply
 
-    cdef bint is_in_slot(self, Plain plain, list args) except -1:
-        """Return whether the script's slot is all that has to be checked, and the command's keys are in it."""
+    cdef bint passes_checks(self, Plain plain, list args) except -1:
+        """Return whether there is memory, and the command's keys are in the script's slot and open to its user."""
         cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
         cdef bytes key
-        cdef int slot
-        if self.commands._slot is None or not (self.commands._checks_only_slot and plain.has_fixed_keys):
+        commands = self.commands
+        if commands.is_short_of_memory or not plain.has_fixed_keys:
             return False
-        slot = self.commands._slot
+        slot, prefixes = commands._slot, commands._prefixes
+        cdef tuple allowed = None if prefixes is None else prefixes[plain.spec]
         while at <= last and at < len(args):
             key = args[at]
-            if <int>slot_at(key, len(key)) != slot:
+            if slot is not None and <int>slot_at(key, len(key)) != <int>slot:
+                return False
+            if allowed is not None and not has_prefix(allowed, key, len(key)):
                 return False
             at += plain.key_step
-        return True
+        return at > 1
 
     cdef object write(self, Plain plain, list args, Py_ssize_t size_bytes):
         cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key

@@ -6,7 +6,6 @@ It also serves SCRIPT KILL and FUNCTION STATS, which a follower passes to the le
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from functools import cached_property, partial
 from typing import Final, Protocol, cast
 
@@ -21,6 +20,7 @@ from kvservice.dispatch.scripts.commands import NOT_ALLOWED
 from kvservice.dispatch.scripts.parts import CallInParts
 from kvservice.dispatch.scripts.scheduler import NotBusy
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError, TransactionAborted
+from kvservice.node.acl.prefixes import PrefixesBySpec, prefixes_of
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.observability.logs import Event, Log
@@ -120,6 +120,10 @@ class ScriptHost:
             # It is counted with the open batch, which is proposed right after that entry.
             self._replica.admitted_writes.reserve(self._replica.router.open_batch(), added_bytes)
 
+    def prefixes_for(self, session: Session) -> PrefixesBySpec:
+        """Return the keys that a restricted session may access with each command."""
+        return prefixes_of(self._replica.this_node.rights.find(session.user))
+
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what tells MONITOR, client tracking and eviction of a script's commands; None if none needs them."""
         is_observed = self._monitors.sessions or session.on_script_reads or self._replica.runner.touch is not None
@@ -127,9 +131,7 @@ class ScriptHost:
 
     def _observe(self, session: Session, db: int, spec: CommandSpec, args: Args) -> None:
         if (touch := self._replica.runner.touch) is not None:
-            # A malformed command has failed, and has used no key.
-            with suppress(RequestError):
-                touch(Call(session, db, [spec], [args], 0, spec))
+            touch(Call(session, db, [spec], [args], 0, spec))
         if self._monitors.sessions:
             self._monitors.note_of_script(db, spec, args)
         if session.on_script_reads is not None:

@@ -10,7 +10,7 @@ from kvservice.commands.base.arguments import NOT_AN_INTEGER, SYNTAX_ERROR, inte
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, WrongPassword
 from kvservice.node.acl.users import DEFAULT
-from kvservice.node.cluster_shape import is_clustered
+from kvservice.node.cluster_shape import mode_of
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import OK, PONG, ErrorReply, Pending, Reply, Status
@@ -119,8 +119,8 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
         b"version": redis_version(call.node.machine.level).encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": b"cluster" if is_clustered(call.node, session) else b"standalone",
-        b"role": b"replica" if call.node.group.is_removed else b"master",
+        b"mode": mode_of(call.node, session).encode(),
+        b"role": b"master" if call.node.group.is_master else b"replica",
         b"modules": [],
     }
 

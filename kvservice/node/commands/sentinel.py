@@ -3,6 +3,9 @@
 Every node answers as a Sentinel on its ordinary port. The master is the leader, the other members are its replicas, and
 the other members are also the other Sentinels. node/master_switches publishes ``+switch-master``.
 
+Some libraries check that a Sentinel reports that mode, and that a replica reports that role. They use the port
+``sentinel_addr``. It lists no replicas and no other Sentinels, whose ordinary ports would fail the checks.
+
 Guarantees: while no leader is known, a question about the master waits for one, and fails after ``leader_wait_ms``. A
 client then asks its next Sentinel, instead of settling on a node that is cut off.
 Reference: the Redis documentation, "Sentinel API" and "Sentinel client spec".
@@ -84,6 +87,8 @@ def masters(call: ServerCall, _args: Args) -> Reply | Pending:
 def replicas(call: ServerCall, args: Args) -> Reply | Pending:
     """Describes the members other than the leader."""
     _check_name(call.node, args)
+    if call.session.is_sentinel:
+        return []
     return _with_leader(call, lambda shape: [_replica(call.node, shape, each) for each in _reachable(shape.replicas)])
 
 
@@ -97,6 +102,8 @@ command.add(
 def sentinels(call: ServerCall, args: Args) -> Reply | Pending:
     """Describes the members other than this node."""
     _check_name(call.node, args)
+    if call.session.is_sentinel:
+        return []
     return _with_leader(call, lambda shape: [_sentinel(call.node, each) for each in _other_sentinels(call.node, shape)])
 
 
@@ -148,7 +155,7 @@ def _with_leader(call: ServerCall, answer: Callable[[Shape], Reply]) -> Reply | 
     def poll(times_left: int) -> None:
         if (shape := known_shape(node, is_tls=session.is_tls)) is not None:
             pending.resolve(answer(shape))
-        elif times_left <= 0 or session.is_closed:
+        elif times_left <= 0 or session.is_closed or not node.group.is_master:
             pending.resolve(ErrorReply(NoLeader()))
         else:
             call.service.after(POLL_MS / 1000, lambda: poll(times_left - 1))

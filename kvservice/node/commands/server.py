@@ -90,9 +90,11 @@ def shutdown(call: ServerCall, args: Args) -> Reply | Pending:
 def role(call: ServerCall, _args: Args) -> Reply:
     """Returns the node's role.
 
-    Every member answers master, because each accepts writes. The offset is the position in the log.
+    A member answers master unless it is cut off, because each accepts writes. The offset is the position in the log.
     """
-    if call.node.group.is_removed:
+    if call.session.is_sentinel:
+        return [b"sentinel", [call.node.config.sentinel_master_name.encode()]]
+    if not call.node.group.is_master:
         return [b"slave", b"", 0, b"connect", -1]
     replicas: list[Reply] = [
         [endpoint.host.encode(), b"%d" % endpoint.port, b"%d" % peer.match_index]

@@ -248,18 +248,28 @@ class TransferSnapshotResponse(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., installed: _Optional[bool] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ForwardRequest(_message.Message):
-    __slots__ = ("greeting", "term", "calls", "origin", "batches")
+    __slots__ = ("greeting", "term", "calls", "origin", "batches", "uses")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     CALLS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
+    USES_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     term: int
     calls: _containers.RepeatedCompositeFieldContainer[ForwardCall]
     origin: bytes
     batches: _containers.RepeatedCompositeFieldContainer[ForwardBatch]
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., term: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[ForwardCall, _Mapping]]] = ..., origin: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[ForwardBatch, _Mapping]]] = ...) -> None: ...
+    uses: _containers.RepeatedCompositeFieldContainer[KeyUses]
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., term: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[ForwardCall, _Mapping]]] = ..., origin: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[ForwardBatch, _Mapping]]] = ..., uses: _Optional[_Iterable[_Union[KeyUses, _Mapping]]] = ...) -> None: ...
+
+class KeyUses(_message.Message):
+    __slots__ = ("db", "checksums")
+    DB_FIELD_NUMBER: _ClassVar[int]
+    CHECKSUMS_FIELD_NUMBER: _ClassVar[int]
+    db: int
+    checksums: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, db: _Optional[int] = ..., checksums: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ForwardBatch(_message.Message):
     __slots__ = ("id", "is_read", "commands", "callers", "refusals", "acl_revision", "databases")

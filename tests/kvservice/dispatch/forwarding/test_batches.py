@@ -195,11 +195,25 @@ def test_a_follower_that_stalls_forwards_its_reads_until_it_applies_again(cluste
     assert (peer.taken(), n2.replica.router.sends_batches()) == ([], True)
 
 
-def test_calls_are_forwarded_below_level_3_and_while_the_leader_tracks_the_use_of_keys(cluster: FakeCluster) -> None:
+def test_calls_are_forwarded_below_level_3(cluster: FakeCluster) -> None:
     cluster.benches["n2"].machine.reported_level = 2
-    for each in (cluster, started(maxmemory_policy="allkeys-lru")):
-        request = request_for(each, each.benches["n2"].peer(), "GET k")
-        assert (len(request.calls), len(request.batches)) == (1, 0)
+    request = request_for(cluster, cluster.benches["n2"].peer(), "GET k")
+    assert (len(request.calls), len(request.batches)) == (1, 0)
+
+
+def test_the_leader_counts_the_uses_of_keys_in_the_batches_of_a_follower() -> None:
+    cluster = started(maxmemory_policy="allkeys-lfu", lfu_log_factor=0)
+    peer, leader = cluster.benches["n2"].peer(), cluster.benches["n1"]
+    request = request_for(cluster, peer, "SET hot v")
+    assert (len(request.calls), len(request.batches)) == (0, 1)
+    cluster.settle()
+    assert sum(map(bool, leader.machine.databases[0].access.cells)) == 1, "a new key must not look unused"
+    run(cluster, peer, "SET cold v")
+    run(cluster, peer, *["GET hot"] * 20)
+    run(cluster, cluster.benches["n3"].peer(), "GET hot", node="n3")
+    run(cluster, cluster.benches["n3"].peer(), "GET hot", node="n3")
+    hot, cold = run(cluster, peer, "OBJECT FREQ hot", "OBJECT FREQ cold")
+    assert (hot, cold) == (5 + 21, 5)
 
 
 def test_a_full_leader_refuses_the_batch_and_then_only_the_writes_that_need_memory() -> None:

@@ -8,6 +8,8 @@ token is there twice.
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
+from unittest.mock import patch
 
 import pytest
 
@@ -116,12 +118,13 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
         if chance.random() < 0.3:
             chance.choice(callers).ask(chance)
         elif sends_batches and chance.random() < 0.2:
-            # While this is off, a leader refuses batches and a follower forwards its calls.
-            chance.choice(callers).bench.replica.forwarder.batches.is_enabled = chance.random() < 0.8
+            # After a refused batch, its sender forwards its calls for a while.
+            refusing = chance.random() < 0.2
             cluster.turn()
             for link in [*cluster.links]:
                 link.open()
-                link.send()
+                with patch.object(ReceivedBatches, "_take", return_value=False) if refusing else nullcontext():
+                    link.send()
         else:
             moves(cluster, chance)
     cluster.tell_all()

@@ -16,7 +16,7 @@ from kvservice.state_machine.tables.scripts import script_digest
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import EntryKind
-from replication.errors import NotLeading, OutcomeUnknown
+from replication.errors import NotLeading, OutcomeUnknown, Overloaded
 from replication.feature_level import OLDEST_LEVEL
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 
@@ -620,3 +620,32 @@ def test_a_kill_does_not_wait_for_the_end_of_a_long_command(call, long_write):
     assert texts(replies[:1]) == ["ERR Script killed by user with SCRIPT KILL."]
     assert replies[1:] == [1, 20_000, b"7"]
     assert bench.machine.memory.used_bytes == used_bytes
+
+
+def test_what_a_connection_sends_while_it_is_held_shares_one_entry() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    peer.is_connection = True
+    for line in ("SET n 1", "EVAL up 1 n", "GET n", "SET n 5", "EVAL up 1 n", "GET n"):
+        bench.send(peer, line)
+    assert bench.run(peer, "INCR n") == [OK, 2, b"2", OK, 6, b"6", 7]
+    assert bench.payloads() == [resp("SET n 1"), resp("INCR n", "SET n 5", "INCR n", "INCR n")]
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_the_entry_of_scripts_waits_only_for_the_proposal_of_the_writes_behind_it(is_refused, monkeypatch) -> None:
+    bench, waited = ScriptBench(), []
+    propose = bench.node.propose
+
+    def noting(*arguments, waits=False):
+        waited.append(waits)
+        if is_refused and not waits:
+            raise Overloaded
+        return propose(*arguments, waits=waits)
+
+    monkeypatch.setattr(bench.node, "propose", noting)
+    bench.send(bench.peer(), "EVAL up 1 n")
+    bench.send(bench.peer(), "SET k v")
+    bench.turn()
+    bench.lua.work()
+    assert (waited, len(bench.node.log), bench.node.is_entry_waiting) == ([True, False], 2 - is_refused, False)
