@@ -2,6 +2,8 @@
 
 Usage: python -m bench.apps [--rounds N] [--seconds S] [--quick]. A full run takes about 6 minutes, and needs
 ``make bench-tools``. To profile one load: ``--load limiter --product redan --nodes 3 --rounds 1 --seconds 10``.
+``--delays`` gives all servers a round trip of 1 ms between them and syncs of 2 ms. ``--shared-connection`` puts the 50
+clients on one connection, as ioredis and Lettuce do.
 
 Guarantees: all servers stay up, and take turns in every round of a load; who goes first rotates. A load is left out of
 the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes. Only a
@@ -24,6 +26,7 @@ from bench.apps.drivers import BULLMQ, Driver, driving
 from bench.apps.first_script import measure_first_scripts
 from bench.apps.loads import COMMANDS, LOADS
 from bench.apps.tables import SIZES, Result, Series, all_tables
+from bench.lib import interpreter
 from bench.lib.report import environment, program_version, significant, write
 
 Say = Callable[[str], None]
@@ -40,7 +43,7 @@ MICROSECONDS: Final = 1_000_000
 class Contestant:
     """One load on one deployment by one route, and its rounds so far."""
 
-    def __init__(self, name: str, deployment: Deployment, route: Route, stack: ExitStack) -> None:
+    def __init__(self, name: str, deployment: Deployment, route: Route, stack: ExitStack, *, is_shared: bool) -> None:
         self.deployment = deployment
         self.jobs = 0
         self.series: Series = {"load": name, "product": deployment.product, "nodes": deployment.nodes, "route": route}
@@ -49,7 +52,7 @@ class Contestant:
         self._route = route
         self._ports = deployment.ports(route)
         self._driver: Driver = stack.enter_context(
-            driving(self._load, self._ports, waits_for_replica=deployment.waits_for_replica)
+            driving(self._load, self._ports, waits_for_replica=deployment.waits_for_replica, is_shared=is_shared)
         )
 
     def run(self, seconds: float) -> tuple[float, float]:
@@ -84,11 +87,14 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "--route", nargs="+", choices=get_args(Route), dest="routes", help="where Redan's clients connect"
     )
     parser.add_argument("--redan-option", action="append", default=[], metavar="=--FLAG=VALUE", dest="redan_options")
+    parser.add_argument("--delays", action="store_true", help="a round trip of 1 ms and syncs of 2 ms, for all")
+    parser.add_argument("--shared-connection", action="store_true", help="all clients use one connection")
     parser.add_argument("--quick", action="store_true", help="to see that it works; results stay apart")
     options = parser.parse_args(arguments)
     options.rounds = options.rounds or (1 if options.quick else ROUNDS)
     options.seconds = options.seconds or (0.1 if options.quick else SECONDS)
     is_whole = (options.loads, options.products, options.sizes) == (names, products, list(SIZES))
+    is_whole &= not (options.delays or options.shared_connection)
     options.is_complete = is_whole and not (options.quick or options.routes or options.redan_options)
     return options
 
@@ -122,7 +128,7 @@ def measure_load(name: str, deployments: Sequence[Deployment], options: argparse
             load.prepare(client)
     with ExitStack() as stack:
         contestants = [
-            Contestant(name, deployment, route, stack)
+            Contestant(name, deployment, route, stack, is_shared=options.shared_connection)
             for deployment in deployments
             for route in routes_of(name, deployment, options.routes)
         ]
@@ -150,7 +156,7 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
     names = [name for name in LOADS if name in options.loads]
     with ExitStack() as stack:
         deployments = [
-            stack.enter_context(deployed(product, nodes, options.redan_options))
+            stack.enter_context(deployed(product, nodes, options.redan_options, has_delays=options.delays))
             for nodes in options.sizes
             for product in options.products
             if names
@@ -184,11 +190,12 @@ def main(arguments: list[str]) -> int:
 
     machine = environment()
     machine["versions"] |= {program.name: program_version(str(program), r"v=(\S+)") for program in PEERS.values()}
+    machine["versions"]["python of the nodes"] = interpreter.description()
     result = measure(options, say)
     settings = {"rounds": options.rounds, "seconds": options.seconds}
     content = {"environment": machine, "settings": settings, "took_seconds": round(monotonic() - started), **result}
     path = write("apps", content, quick=not options.is_complete or bool(result["failures"]))
-    print(all_tables(result))
+    print(f"Redan runs on {interpreter.description()}.\n\n{all_tables(result)}")
     for failure in result["failures"]:
         print(f"\nFAILED {failure}")
     print(f"\nWritten: {path}")

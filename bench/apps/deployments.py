@@ -11,7 +11,9 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, Literal
 
+from bench.apps.delays import distant, on_slow_disk
 from bench.lib.clusters import RedanCluster
+from bench.lib.interpreter import optimised_redan
 from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import NO_SNAPSHOTS, Redis, cpu_seconds
@@ -60,21 +62,47 @@ class Deployment:
         return sum(map(_cpu_seconds_with_children, self.pids))
 
 
+class _Nodes(RedanCluster):
+    """Redan on an optimised Python. With ``distant_ports``, its peers reach it through those, and its disk is slow."""
+
+    distant_ports: Sequence[int] = ()
+
+    def command(self, number: int) -> list[str]:
+        arguments = super().command(number)
+        command = [*optimised_redan(), *arguments[arguments.index("serve") :]]
+        if not self.distant_ports:
+            return command
+        addresses = [f"127.0.0.1:{port}" for port in self.distant_ports]
+        command[command.index("--initial-cluster") + 1] = ",".join(f"n{n}={addresses[n]}" for n in self.numbers)
+        return on_slow_disk([*command, "--advertise-peer-addr", addresses[number]])
+
+
+class _RedisOnSlowDisk(Redis):
+    def command(self) -> list[str]:
+        return on_slow_disk(super().command())
+
+
 @contextmanager
-def deployed(product: Product, nodes: int, redan_options: Sequence[str] = ()) -> Iterator[Deployment]:
-    """Start servers, wait until they replicate, and remove them afterwards."""
-    if product == "redan":
-        with RedanCluster(nodes, [*NO_SNAPSHOTS, *redan_options]) as cluster:
+def deployed(
+    product: Product, nodes: int, redan_options: Sequence[str] = (), *, has_delays: bool = False
+) -> Iterator[Deployment]:
+    """Start servers, wait until they replicate, and remove them afterwards. For ``has_delays`` see apps/delays."""
+    with ExitStack() as stack:
+        if product == "redan":
+            cluster = stack.enter_context(_Nodes(nodes, [*NO_SNAPSHOTS, *redan_options]))
+            cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()
             yield Deployment(product, cluster.resp_ports, cluster.pids)
-        return
-    with ExitStack() as stack:
+            return
         servers: list[Redis] = []
+        options = ["--repl-diskless-sync-delay", "0"]
         for _ in range(nodes):
-            role = ["--replicaof", "127.0.0.1", str(servers[0].port)] if servers else []
-            options = ["--repl-diskless-sync-delay", "0", *role]
-            servers.append(stack.enter_context(Redis("always", options, program=PEERS[product])))
-            servers[-1].start()
+            server = (_RedisOnSlowDisk if has_delays else Redis)("always", options, program=PEERS[product])
+            servers.append(stack.enter_context(server))
+            server.start()
+            if len(servers) == 1:
+                [port] = stack.enter_context(distant([server.port])) if has_delays else [server.port]
+                options = [*options, "--replicaof", "127.0.0.1", str(port)]
         _wait_for_replicas(servers[0], nodes - 1)
         yield Deployment(product, [server.port for server in servers], [server.pid for server in servers])
 

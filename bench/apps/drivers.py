@@ -41,15 +41,18 @@ class Driver:
 
 
 @contextmanager
-def driving(load: Load, ports: Sequence[int], *, waits_for_replica: bool) -> Iterator[Driver]:
-    """Start the client of a load, with its connections spread over the ports, and end it afterwards."""
+def driving(load: Load, ports: Sequence[int], *, waits_for_replica: bool, is_shared: bool = False) -> Iterator[Driver]:
+    """Start the client of a load, with its connections spread over the ports, and end it afterwards.
+
+    ``is_shared``: all clients use one connection. BullMQ makes its own in any case.
+    """
     SCRATCH.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="driver-", dir=SCRATCH) as folder:
         steps, errors = Path(folder) / "steps", Path(folder) / "errors"
         command: list[object]
         if load.steps:
             steps.write_bytes(steps_file(load.steps, waits_for_replica=waits_for_replica))
-            command = [_built(), steps, load.clients, load.keys, *ports]
+            command = [built("jobs"), steps, load.clients, 1 if is_shared else load.clients, load.keys, *ports]
         else:
             command = ["node", HERE / "bullmq.mjs", TOOLS, load.clients, *ports]
         with (
@@ -64,12 +67,14 @@ def driving(load: Load, ports: Sequence[int], *, waits_for_replica: bool) -> Ite
                 process.kill()
 
 
-def _built() -> Path:
-    source, program = HERE / "jobs.c", SCRATCH / "jobs"
+def built(name: str, *flags: str) -> Path:
+    """Return the program or library that is made of a C file of this package."""
+    source, program = HERE / f"{name}.c", SCRATCH / name
     if not program.exists() or program.stat().st_mtime < source.stat().st_mtime:
+        SCRATCH.mkdir(parents=True, exist_ok=True)
         # Renamed into place, because another run may be executing the old one.
         with tempfile.TemporaryDirectory(dir=SCRATCH) as folder:
-            made = Path(folder) / "jobs"
-            subprocess.run(["cc", "-O2", "-Wall", "-o", made, source], check=True, timeout=BUILD_SECONDS_MAX)
+            made = Path(folder) / name
+            subprocess.run(["cc", "-O2", "-Wall", *flags, "-o", made, source], check=True, timeout=BUILD_SECONDS_MAX)
             made.replace(program)
     return program

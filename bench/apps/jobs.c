@@ -1,7 +1,9 @@
-/* The client of bench/apps: each connection does one job after another. In C, because it shares the cores with the
+/* The client of bench/apps: each client does one job after another. In C, because it shares the cores with the
    servers.
 
-       jobs FILE CLIENTS KEYS PORT...        connections go to the ports of 127.0.0.1 in turn
+       jobs FILE CLIENTS CONNECTIONS KEYS PORT...
+
+   Clients take the connections in turn, and connections the ports of 127.0.0.1.
 
    A job is a list of steps. A step is a request that is sent at once, and the replies that it waits for. FILE has for
    each step the number of replies, the request, and the expected beginning of each reply. A number ends with a newline,
@@ -37,8 +39,15 @@ struct step {
 };
 
 struct client {
-    int socket, step, replies_seen, input_size;
+    struct connection *connection;
+    struct client *next; /* whose replies follow on that connection */
+    int step, replies_seen;
     long long key, unique, began_ms;
+};
+
+struct connection {
+    int socket, input_size;
+    struct client *first, *last; /* of the clients that wait for replies */
     char input[BUFFER_BYTES];
 };
 
@@ -102,7 +111,11 @@ static void send_step(struct client *client) {
         else if (at[1] == 'T') put_digits(at, 13, client->began_ms);
     }
     client->replies_seen = 0;
-    if (write(client->socket, request, form->size) != form->size) fail("cannot send a request");
+    struct connection *connection = client->connection;
+    *(connection->first ? &connection->last->next : &connection->first) = client;
+    connection->last = client;
+    client->next = NULL;
+    if (write(connection->socket, request, form->size) != form->size) fail("cannot send a request");
 }
 
 /* Returns the end of the RESP2 reply that begins at `at`, or NULL if it has not arrived whole. */
@@ -126,12 +139,19 @@ static char *end_of_reply(char *at, char *end) {
     return at;
 }
 
-/* Reads and checks replies. Returns whether the step has all of them. */
-static int receive(struct client *client) {
-    const struct step *step = &steps[client->step];
-    ssize_t count = read(client->socket, client->input + client->input_size, BUFFER_BYTES - client->input_size);
+static void receive(struct connection *connection) {
+    int room = BUFFER_BYTES - connection->input_size;
+    ssize_t count = read(connection->socket, connection->input + connection->input_size, room);
     if (count <= 0) fail("the server closed a connection, or a reply is too long");
-    char *at = client->input, *end = at + client->input_size + count;
+    connection->input_size += count;
+}
+
+/* Checks the replies that have arrived for the first client of a connection. Returns it if its step has all. */
+static struct client *answered_client(struct connection *connection) {
+    struct client *client = connection->first;
+    if (!client) return NULL;
+    const struct step *step = &steps[client->step];
+    char *at = connection->input, *end = at + connection->input_size;
     for (char *next; client->replies_seen < step->reply_count && (next = end_of_reply(at, end)); at = next) {
         const struct text *expected = &step->replies[client->replies_seen++];
         if (next - at < expected->size || memcmp(at, expected->bytes, expected->size)) {
@@ -139,9 +159,11 @@ static int receive(struct client *client) {
             exit(1);
         }
     }
-    client->input_size = end - at;
-    memmove(client->input, at, client->input_size);
-    return client->replies_seen == step->reply_count;
+    connection->input_size = end - at;
+    memmove(connection->input, at, connection->input_size);
+    if (client->replies_seen < step->reply_count) return NULL;
+    connection->first = client->next;
+    return client;
 }
 
 static int connected(int port) {
@@ -181,12 +203,13 @@ static void work(int poller, struct client *clients, int client_count, double se
     for (int busy = client_count; busy;) {
         int count = wait_for_replies(poller, events);
         for (int i = 0; i < count; i++) {
-            struct client *client = events[i].data.ptr;
-            if (!receive(client)) continue;
-            client->step = (client->step + 1) % step_count;
-            done += client->step == 0;
-            if (client->step == 0 && seconds_of(CLOCK_MONOTONIC) > began + seconds) busy--;
-            else send_step(client);
+            receive(events[i].data.ptr);
+            for (struct client *client; (client = answered_client(events[i].data.ptr));) {
+                client->step = (client->step + 1) % step_count;
+                done += client->step == 0;
+                if (client->step == 0 && seconds_of(CLOCK_MONOTONIC) > began + seconds) busy--;
+                else send_step(client);
+            }
         }
     }
     printf("%lld %.6f\n", done, seconds_of(CLOCK_MONOTONIC) - began);
@@ -194,17 +217,21 @@ static void work(int poller, struct client *clients, int client_count, double se
 }
 
 int main(int argc, char **argv) {
-    if (argc < 5) fail("usage: jobs FILE CLIENTS KEYS PORT...");
+    if (argc < 6) fail("usage: jobs FILE CLIENTS CONNECTIONS KEYS PORT...");
     read_steps(argv[1]);
-    int client_count = atoi(argv[2]), poller = epoll_create1(0);
-    first_port = atoi(argv[4]);
-    key_count = atoll(argv[3]);
+    int client_count = atoi(argv[2]), connection_count = atoi(argv[3]), poller = epoll_create1(0);
+    key_count = atoll(argv[4]);
+    first_port = atoi(argv[5]);
+    if (client_count < 1 || connection_count < 1 || key_count < 1) fail("the counts must be positive");
     struct client *clients = calloc(client_count, sizeof *clients);
-    if (client_count < 1 || key_count < 1 || !clients) fail("CLIENTS and KEYS must be positive");
-    for (int i = 0; i < client_count; i++) {
-        clients[i].socket = connected(atoi(argv[4 + i % (argc - 4)]));
-        epoll_ctl(poller, EPOLL_CTL_ADD, clients[i].socket, &(struct epoll_event){EPOLLIN, {.ptr = &clients[i]}});
+    struct connection *connections = calloc(connection_count, sizeof *connections);
+    if (!clients || !connections) fail("out of memory");
+    for (int i = 0; i < connection_count; i++) {
+        struct connection *connection = &connections[i];
+        connection->socket = connected(atoi(argv[5 + i % (argc - 5)]));
+        epoll_ctl(poller, EPOLL_CTL_ADD, connection->socket, &(struct epoll_event){EPOLLIN, {.ptr = connection}});
     }
+    for (int i = 0; i < client_count; i++) clients[i].connection = &connections[i % connection_count];
     for (double seconds; scanf("%lf", &seconds) == 1;) work(poller, clients, client_count, seconds);
     return 0;
 }

@@ -1,11 +1,11 @@
-"""The gRPC fast path: runs the simple Gets and Sets of all clients in one poll as two batches of commands.
+"""The gRPC fast path: runs the simple Gets and Sets of all clients in one poll as batches of commands.
 
 Through its servicer, each call costs a task, a session, a future and two protobuf messages. A batch has one session for
 all its calls, and per call only the command and the response.
 
-Order: check that the call has no options and its client is authenticated (grpc/front_fast_path.pxi) → check the limits
-on calls and request bytes → submit to dispatch like any other commands → respond → update the metrics. A call that
-fails a check goes to its servicer, which runs it or produces the error.
+Order: check that the call has no option but a request id, and that its client is authenticated
+(grpc/front_fast_path.pxi) → check the limits on calls and request bytes → submit to dispatch like any other commands →
+respond → update the metrics. A call that fails a check goes to its servicer, which runs it or produces the error.
 
 A batch that is waiting for a leader fails as soon as one of its callers gives up. None of its commands has run then, so
 the other calls are resubmitted.
@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.descriptor import MethodDescriptor
 
+from kvservice.commands.internal.request_ids import GROWING
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError
 from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.callers import address_in, user_of
@@ -35,6 +36,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Routing
+from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 from persistence.compiled import load
 from redan.kv.v1 import kv_pb2
 
@@ -88,6 +90,7 @@ class CallBatch(CollectingSession[None]):
         address, now_s = address_in(batch.calls[0].peer), fast_path.loop.time()
         super().__init__(backend.connections.next_session_id(), address, str(backend.config.grpc_addr.first), now_s)
         self.protocol = 3
+        self.is_trusted = True
         self._fast_path = fast_path
         self._method = method
         self._is_read = method is GET
@@ -293,8 +296,9 @@ class FastPath:
         if rules != self._rules:
             self._rules, self._known = rules, object()
         others: list[Call]
-        gets, sets, unverified, others = _front.sort_calls(
-            calls, self._get, self._set, self._known, config.key_bytes_max, config.value_bytes_max
+        limits = config.key_bytes_max, config.value_bytes_max, ID_BYTES_MAX
+        gets, sets, sets_once, unverified, others = _front.sort_calls(
+            calls, self._get, self._set, self._known, GROWING, *limits
         )
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.
         for call in unverified:
@@ -305,7 +309,7 @@ class FastPath:
         try:
             # Reads go first, so that they need not wait for the writes. The calls are concurrent, so any order is
             # valid.
-            for method, batch in ((GET, gets), (SET, sets)):
+            for method, batch in ((GET, gets), (SET, sets), (SET, sets_once)):
                 if batch.calls and not self._begin(method, batch):
                     others += batch.calls
         finally:

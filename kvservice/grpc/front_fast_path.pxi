@@ -1,5 +1,6 @@
-# The fast path: batches the Get and Set calls of one poll that have no options. Included by front.pyx.
-# Requests are recognized by their bytes, so one with any other field, including a future one, takes the general path.
+# The fast path: batches the Get and Set calls of one poll that have no options but a request id. Included by
+# front.pyx. Requests are recognized by their bytes, so one with any other field, including a future one, takes the
+# general path.
 
 cdef enum:
     # Longer requests are handled one by one, so that a batch cannot block the event loop.
@@ -115,18 +116,20 @@ cdef bytes _text_of(const uint8_t** place, const uint8_t* end, uint8_t tag):
 
 
 def sort_calls(
-    list calls, get, set_, known, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max
-) -> tuple[FastPathCalls, FastPathCalls, list, list]:
+    list calls, get, set_, known, bytes once, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max, int id_bytes_max
+) -> tuple[FastPathCalls, FastPathCalls, FastPathCalls, list, list]:
     """Pick the fast-path Get and Set calls out of the calls of one poll. Hot path.
 
-    Return the Gets, the Sets, the candidates whose credentials are not cached yet, and all others.
+    Return the Gets, the Sets without and with a request id, the candidates whose credentials are not cached yet, and
+    all others. ``once`` is the name of the command that wraps a Set with a request id.
     """
     cdef Call call
     cdef FastPathCalls gets = FastPathCalls.__new__(FastPathCalls), sets = FastPathCalls.__new__(FastPathCalls)
+    cdef FastPathCalls sets_once = FastPathCalls.__new__(FastPathCalls)
     cdef list unverified = [], others = []
     cdef const uint8_t* at
     cdef const uint8_t* end
-    cdef bytes key, value
+    cdef bytes key, value, request_id
     cdef bint is_get
     for call in calls:
         is_get = call.method is get
@@ -141,9 +144,15 @@ def sort_calls(
                 if is_get and at == end:
                     gets._add(call, [b"GET", key])
                     continue
-                value = b"" if at == end else _text_of(&at, end, 0x1A)
-                if not is_get and at == end and value is not None and PyBytes_GET_SIZE(value) <= value_bytes_max:
-                    sets._add(call, [b"SET", key, value])
-                    continue
+                value = _text_of(&at, end, 0x1A) or b""
+                request_id = _text_of(&at, end, 0x7A)
+                if not is_get and at == end and PyBytes_GET_SIZE(value) <= value_bytes_max:
+                    if not request_id:
+                        sets._add(call, [b"SET", key, value])
+                        continue
+                    # Protobuf would have to check that other text is UTF-8.
+                    if PyBytes_GET_SIZE(request_id) <= id_bytes_max and request_id.isascii():
+                        sets_once._add(call, [once, request_id, b"SET", key, value])
+                        continue
         others.append(call)
-    return gets, sets, unverified, others
+    return gets, sets, sets_once, unverified, others

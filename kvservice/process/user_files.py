@@ -256,10 +256,15 @@ async def _stamp_of(path: Path) -> tuple[int, ...]:
 async def _replace(path: Path, content: bytes) -> None:
     """Atomically replace a file with one that only its owner can read."""
     temporary = path.with_name(f"{path.name}.tmp")
-    async with aiofiles.open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        await file.write(content)
-        await file.flush()
-        await asyncio.to_thread(sync_file, file.fileno())
+
+    def write() -> None:
+        with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            file.write(content)
+            file.flush()
+            sync_file(file.fileno())
+
+    # In one call, because a task that is cancelled while aiofiles opens a file leaves it open.
+    await asyncio.to_thread(write)
     await aiofiles.os.replace(temporary, path)
 
 

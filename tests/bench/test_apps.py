@@ -9,7 +9,7 @@ import pytest
 
 from bench.apps import tables
 from bench.apps.compare import measure_load, parse
-from bench.apps.deployments import Deployment
+from bench.apps.deployments import Deployment, deployed
 from bench.apps.drivers import driving
 from bench.apps.loads import LOADS, steps_file
 from bench.lib.servers import Redis
@@ -47,6 +47,21 @@ def test_a_wrong_reply_ends_a_load(name: str, complaint: str, redis: Deployment)
         driver.run(0.01)
 
 
+@pytest.mark.parametrize("name", ["lock", "leaderboard"])
+def test_clients_that_share_a_connection_get_their_own_replies(name: str, redis: Deployment) -> None:
+    options = parse(["--rounds", "1", "--seconds", "0.01", "--shared-connection"])
+    with redis.client() as client:
+        before = int(client.info(b"stats")["total_connections_received"])
+        measure_load(name, [redis], options, lambda _text: None)
+        assert int(client.info(b"stats")["total_connections_received"]) - before < 10
+
+
+def test_three_distant_nodes_with_slow_disks_serve_a_load() -> None:
+    with deployed("redan", 3, ["--election-timeout-ms", "3000"], has_delays=True) as deployment:
+        [series] = measured("lock", deployment)
+    assert min(series["rates"]) > 0
+
+
 def test_wrong_data_after_a_load_is_noticed(redis: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bench.apps.loads.POINTS", 8)
     with pytest.raises(RuntimeError, match="the data is wrong"):
@@ -62,7 +77,7 @@ def test_only_steps_that_write_wait_for_a_replica() -> None:
 
 def test_only_a_complete_run_replaces_the_result_that_documents_show() -> None:
     assert parse(["--rounds", "7"]).is_complete
-    for arguments in ("--quick", "--load lock", "--product redan", "--nodes 3", "--route leader"):
+    for arguments in ("--quick", "--load lock", "--product redan", "--nodes 3", "--route leader", "--delays"):
         assert not parse(arguments.split()).is_complete
 
 

@@ -2,10 +2,12 @@ module redan.bench/grpc_load
 
 go 1.26.0
 
+replace github.com/redan-kv/redan/clients/go => ../../../clients/go
+
 require (
+	github.com/redan-kv/redan/clients/go v0.0.0
 	go.etcd.io/etcd/api/v3 v3.7.3
 	google.golang.org/grpc v1.85.0
-	google.golang.org/protobuf v1.36.12
 )
 
 require (
@@ -16,4 +18,5 @@ require (
 	golang.org/x/text v0.43.0 // indirect
 	google.golang.org/genproto/googleapis/api v0.0.0-20260817212433-ac3dfec99bb1 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260817212433-ac3dfec99bb1 // indirect
+	google.golang.org/protobuf v1.36.12 // indirect
 )

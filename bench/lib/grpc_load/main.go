@@ -32,7 +32,8 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
-	kvv1 "redan.bench/grpc_load/kvv1"
+	redan "github.com/redan-kv/redan/clients/go"
+	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
 type settings struct {
@@ -79,6 +80,23 @@ func unaryWriter(s *settings, connection *grpc.ClientConn) writer {
 	client := kvv1.NewKVServiceClient(connection)
 	return func(ctx context.Context, chance *rand.Rand) (int, error) {
 		_, err := client.Set(ctx, &kvv1.SetRequest{Key: key(s, chance), Value: s.value})
+		return 1, err
+	}
+}
+
+func unaryWriterWithIDs(s *settings, connection *grpc.ClientConn) writer {
+	client := kvv1.NewKVServiceClient(connection)
+	return func(ctx context.Context, chance *rand.Rand) (int, error) {
+		// The seed of chance is the same in every run, and an id must never come twice.
+		id := fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
+		_, err := client.Set(ctx, &kvv1.SetRequest{Key: key(s, chance), Value: s.value, RequestId: id})
+		return 1, err
+	}
+}
+
+func clientWriter(s *settings, client *redan.Client) writer {
+	return func(ctx context.Context, chance *rand.Rand) (int, error) {
+		_, err := client.Set(ctx, string(key(s, chance)), s.value)
 		return 1, err
 	}
 }
@@ -154,6 +172,16 @@ func run(ctx context.Context, s *settings, number int, crew *starter, out chan<-
 		write = etcdWriter(s, connection)
 	case "redan":
 		write = unaryWriter(s, connection)
+	case "redan-ids":
+		write = unaryWriterWithIDs(s, connection)
+	case "redan-client":
+		client, err := redan.New(s.endpoints)
+		if err != nil {
+			fail(err)
+			return
+		}
+		defer client.Close()
+		write = clientWriter(s, client)
 	default:
 		if write, err = pipelineWriter(ctx, s, connection); err != nil {
 			fail(err)
@@ -297,7 +325,7 @@ func main() {
 	s := settings{}
 	endpoints := flag.String("endpoints", "127.0.0.1:2379", "host:port of the nodes, by commas")
 	valueBytes := flag.Int("value-bytes", 64, "size of a value")
-	flag.StringVar(&s.target, "target", "etcd", "etcd, redan or redan-pipeline")
+	flag.StringVar(&s.target, "target", "etcd", "etcd, redan, redan-ids, redan-client or redan-pipeline")
 	flag.IntVar(&s.clients, "clients", 50, "clients, each with a connection")
 	flag.Float64Var(&s.seconds, "seconds", 5, "how long")
 	flag.IntVar(&s.keys, "keys", 100000, "how many different keys")

@@ -14,6 +14,7 @@ Reference: Raft thesis, section 6.3. It uses client sessions; calls here have no
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from heapq import heapify, heappop, heappush
@@ -97,7 +98,8 @@ class RequestIdTable:
     def __init__(self, stamp_ms: Callable[[], int] = lambda: 0) -> None:
         self._stamp_ms = stamp_ms
         """Returns the time for a new answer."""
-        self._answers: dict[bytes, Answer] = {}
+        self._answers: OrderedDict[bytes, Answer] = OrderedDict()
+        """A plain dict would search for its first item among all those that were removed before it."""
         self._newest_ms = self._late_count = 0
         self._late: dict[bytes, int] = {}
         """The ids of the answers that arrived after a newer one, each with a rising number."""

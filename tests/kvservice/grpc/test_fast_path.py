@@ -70,6 +70,18 @@ async def test_calls_that_arrive_together_run_together(node: Node, groups: Group
     assert max(groups.sizes) > 1
 
 
+async def test_sets_with_request_ids_run_together_and_once(node: Node, groups: Groups) -> None:
+    _, client = node
+    requests = [kv_pb2.SetRequest(key=b"k%d" % at, value=b"first", request_id=f"id{at}") for at in range(100)]
+    await asyncio.gather(*map(client.kv.Set, requests))
+    assert (sum(groups.sizes), max(groups.sizes) > 1) == (100, True)
+    await client.kv.Set(set_request(b"k0", b"later"))
+    reused = kv_pb2.SetRequest(key=b"k0", value=b"other", request_id="id1")
+    again, refused = await asyncio.gather(*map(client.kv.Set, (requests[0], reused)), return_exceptions=True)
+    assert (again.applied, Failure(refused).info.reason) == (True, "REQUEST_ID_REUSED")
+    assert (await client.kv.Get(kv_pb2.GetRequest(key=b"k0"))).value == b"later"
+
+
 @pytest.mark.parametrize("size", [0, 1, 127, 128, 16_000, 16_384, 20_000, 70_000])
 async def test_values_of_every_length_come_back(node: Node, size: int) -> None:
     _, client = node
@@ -105,6 +117,11 @@ REQUESTS = {
     "set-and-get": ("Set", kv_pb2.SetRequest(key=b"number", value=b"7", return_previous=True)),
     "set-for-no-time": ("Set", kv_pb2.SetRequest(key=b"k", ttl={"seconds": 0})),
     "set-with-a-long-id": ("Set", kv_pb2.SetRequest(key=b"k", request_id="x" * 65)),
+    "set-with-an-id": ("Set", kv_pb2.SetRequest(key=b"k", value=b"v", request_id="x" * 64)),
+    "set-of-an-empty-value-with-an-id": ("Set", kv_pb2.SetRequest(key=b"k", request_id="empty")),
+    "set-with-an-id-that-is-no-text": ("Set", b"\x12\x01k\x7a\x01\xff"),
+    "set-with-an-id-that-is-cut-short": ("Set", b"\x12\x01k\x7a\x05id"),
+    "get-with-an-id": ("Get", b"\x12\x04text\x7a\x02id"),
     "set-cut-short": ("Set", b"\x12\x01k\x1a\x05v"),
 }
 
