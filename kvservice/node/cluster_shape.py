@@ -54,14 +54,15 @@ def endpoint_of(address: str) -> Endpoint:
     return Endpoint(host.strip("[]"), int(port)) if port.isdigit() else Endpoint("", 0)
 
 
-def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
-    """Return the leader and the others; None while the leader or its address is unknown.
-
-    A client that uses TLS gets the TLS addresses, as in Redis 7.2.
-    """
+def members_for(node: ThisNode, *, is_tls: bool) -> list[MemberView]:
+    """Return the members. A client that uses TLS gets their TLS addresses, as in Redis 7.2."""
     members = list(node.group.members())
-    if is_tls:
-        members = [member._replace(resp_address=member.resp_tls_address) for member in members]
+    return [member._replace(resp_address=member.resp_tls_address) for member in members] if is_tls else members
+
+
+def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
+    """Return the leader and the others; None while the leader or its address is unknown."""
+    members = members_for(node, is_tls=is_tls)
     master = next((each for each in members if each.name == node.consensus.leader_id and each.resp_address), None)
     return None if master is None else Shape(master, [member for member in members if member is not master])
 

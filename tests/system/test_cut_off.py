@@ -71,6 +71,8 @@ def test_clients_are_sent_away_until_the_node_has_a_leader_again(tmp_path, role)
             assert stale.value == b"old"
             monitoring.sendall(b"ROLE\r\n")
             assert b"slave" in monitoring.recv(1000)
+            _host, port = node.client().execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", "mymaster")
+            assert port in {other.addresses["resp"][1] for other in cluster.running() if other is not node}
             monitoring.sendall(b"GET k\r\n")
             assert until_closed(monitoring).startswith(b"-CLUSTERDOWN")
         assert node.has_said("cut_off")

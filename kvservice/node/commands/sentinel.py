@@ -7,7 +7,8 @@ Some libraries check that a Sentinel reports that mode, and that a replica repor
 ``sentinel_addr``. It lists no replicas and no other Sentinels, whose ordinary ports would fail the checks.
 
 Guarantees: while no leader is known, a question about the master waits for one, and fails after ``leader_wait_ms``. A
-client then asks its next Sentinel, instead of settling on a node that is cut off.
+client then asks its next Sentinel, instead of settling on a node that is cut off. A node that knows that it is
+cut off (cluster/cut_off) does not wait, and names a member that it cannot hear as the master's address.
 Reference: the Redis documentation, "Sentinel API" and "Sentinel client spec".
 """
 
@@ -19,7 +20,15 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoLeader, RequestError
-from kvservice.node.cluster_shape import Shape, endpoint_of, is_connected, known_shape, node_id, sighting_of
+from kvservice.node.cluster_shape import (
+    Shape,
+    endpoint_of,
+    is_connected,
+    known_shape,
+    members_for,
+    node_id,
+    sighting_of,
+)
 from kvservice.node.components import MemberView
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -63,11 +72,22 @@ def master_address(call: ServerCall, args: Args) -> Reply | Pending:
     if args[2] != call.node.config.sentinel_master_name.encode():
         return NULL_ARRAY
 
-    def address(shape: Shape) -> Reply:
-        host, port = endpoint_of(shape.master.resp_address)
+    def address(member: MemberView) -> Reply:
+        host, port = endpoint_of(member.resp_address)
         return [host.encode(), b"%d" % port]
 
-    return _with_leader(call, address)
+    if not call.node.group.is_master and (others := _silent_members(call)):
+        # After an error, Lettuce would return to the master that it knows. If there is a leader, these may reach it.
+        return address(others[call.session.id % len(others)])
+    return _with_leader(call, lambda shape: address(shape.master))
+
+
+def _silent_members(call: ServerCall) -> list[MemberView]:
+    """Return the other members that this node cannot hear, or all if it has not noticed that of any yet."""
+    node = call.node
+    members = _reachable(members_for(node, is_tls=call.session.is_tls))
+    others = [each for each in members if each.name != node.config.name]
+    return [each for each in others if not sighting_of(node, each).is_active] or others
 
 
 @command("sentinel|master master-name", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)

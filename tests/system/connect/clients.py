@@ -19,6 +19,7 @@ from glide import (
     GlideClusterClientConfiguration,
     NodeAddress,
     NodeDiscoveryMode,
+    PeriodicChecksManualInterval,
     ServerCredentials,
 )
 from redis.backoff import NoBackoff
@@ -83,6 +84,7 @@ async def glide_cluster():
         [NodeAddress(*node) for node in nodes],
         credentials=ServerCredentials(password),
         request_timeout=5000,
+        periodic_checks=PeriodicChecksManualInterval(2),
     )
     client = await GlideClusterClient.create(config)
     # end snippet
