@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import time
 
 from tests.kubernetes.drill import Drill
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, expect, wait_until
@@ -113,6 +114,32 @@ def delete_leader(drill: Drill) -> None:
     with drill.under_writes("delete the leader's pod"):
         delete_pods(release, leader)
         release.wait_until_healthy(3)
+
+
+@step
+def cut_off_leader(drill: Drill) -> None:
+    release = drill.running(3)
+    # The rules must never go into the packet filter of a machine that only talks to a cluster.
+    if "02:00:00:00:00:01" not in release.namespace.attempt("ip link show pods").stdout:
+        print("  skipped: it needs the packet filter of the local cluster")
+        return
+    leader = release.leader()
+    address = release.pods()[leader]["status"]["podIP"]
+    rules = [f"FORWARD {side} {address} -p tcp -m multiport --ports 7401 -j DROP" for side in ("-s", "-d")]
+
+    def has_sent_clients_away() -> bool:
+        return "cut_off" in release.namespace.run(f"kubectl logs {leader}") and not is_ready(release.pods()[leader])
+
+    try:
+        # The clients stop while the pod is still cut off, so a client that stays with it has a long pause.
+        with drill.under_writes("cut the leader's pod off from its peers", is_planned=False):
+            release.namespace.run("\n".join(f"iptables --insert {rule}" for rule in rules))
+            wait_until(has_sent_clients_away, "the pod to send its clients away")
+            time.sleep(10)
+    finally:
+        release.namespace.run("\n".join(f"iptables --delete {rule}" for rule in rules))
+    release.wait_until_healthy(3)
+    drill.check_writes()
 
 
 @step
