@@ -1,7 +1,8 @@
 """Configures the C allocator to return freed memory to the system.
 
-By default glibc raises its mmap threshold each time a large block is freed, up to 32 MiB. Values of a few MB are then
-allocated on the heap, and the gaps that they leave are never returned.
+By default glibc changes its thresholds as it goes. A block above the mmap threshold gets fresh pages, and filling those
+costs more than the copy itself: with a threshold below the size of a log entry, writes of 100 KB take twice the
+processor time. Smaller blocks are on the heap, whose gaps are returned only by ``give_back`` (process/lazy_freeing).
 
 Guarantees: harmless where the C library has no such settings (musl, macOS).
 Reference: mallopt(3), malloc_trim(3).
@@ -12,8 +13,8 @@ from __future__ import annotations
 import ctypes
 from typing import Final
 
-OWN_PAGES_BYTES: Final = 512 * 1024
-"""The mmap threshold: twice the size of one socket read, so that read buffers stay on the heap."""
+OWN_PAGES_BYTES: Final = 8 * 1024 * 1024
+"""The mmap threshold."""
 KEPT_BYTES: Final = 16 * 1024 * 1024
 """The trim threshold: free memory at the top of the heap that is kept for reuse."""
 M_TRIM_THRESHOLD: Final = -1

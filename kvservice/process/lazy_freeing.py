@@ -21,6 +21,9 @@ SLICE_BYTES: Final = 8 * 1024 * 1024
 SLICES_MAX: Final = 32
 """In one turn."""
 PAUSE_SECONDS: Final = 0.004
+SHRUNK_BYTES: Final = 32 * 1024 * 1024
+SHRUNK_SHARE: Final = 8
+"""Free pages are returned once the data has shrunk by that many bytes, and by an eighth."""
 
 
 class LazyFreeing:
@@ -32,10 +35,16 @@ class LazyFreeing:
         self._long_values = LongValues()
         self._slices = WorkFactor(SLICES_MAX)
         self._is_running = False
+        self._peak_bytes = 0
+        """The largest size of the data since free pages were last returned."""
 
     def begin(self) -> None:
-        """Start freeing if anything is waiting."""
-        if not self._is_running and any(map(has_pending_frees, self._databases)):
+        """Start freeing if anything is waiting, or if many values have been deleted one by one."""
+        used_bytes = sum([db.bytes_used for db in self._databases])
+        self._peak_bytes = max(self._peak_bytes, used_bytes)
+        has_shrunk = self._peak_bytes - used_bytes > max(SHRUNK_BYTES, self._peak_bytes // SHRUNK_SHARE)
+        if not self._is_running and (has_shrunk or any(map(has_pending_frees, self._databases))):
+            self._peak_bytes = used_bytes if has_shrunk else self._peak_bytes
             self._is_running = True
             self._turn()
 

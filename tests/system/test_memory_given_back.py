@@ -26,3 +26,14 @@ def test_flushall_shrinks_the_process(tmp_path: Path) -> None:
         full = node.resident_bytes
         client.flushall()
         cluster.until(lambda: node.resident_bytes < full - COUNT * VALUE_BYTES * 3 // 4, "memory to be given back")
+
+
+def test_deleting_values_of_a_megabyte_shrinks_the_process(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
+        node, keys = cluster["n1"], [f"key:{number}" for number in range(300)]
+        client = node.client()
+        for key in keys:
+            client.set(key, b"x" * 1_000_000)
+        full = node.resident_bytes
+        client.delete(*keys[:-1])
+        cluster.until(lambda: node.resident_bytes < full - 200_000_000, "memory to be given back")

@@ -26,7 +26,7 @@ print(resident_bytes() - before)
 
 @pytest.mark.parametrize(
     ("size", "thresholds", "at_last"),
-    [(1_000_000, "allocator.fix_thresholds()", ""), (50_000, "", "allocator.give_back()")],
+    [(9_000_000, "allocator.fix_thresholds()", ""), (50_000, "", "allocator.give_back()")],
     ids=["long values", "short values"],
 )
 def test_little_stays_of_freed_values(size: int, thresholds: str, at_last: str) -> None:
