@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import compiled_modules
-from compiled_modules import MODULES, make_plan
+from compiled_modules import MODULES, STATIC_LUA_FLAGS, make_plan
 
 ROOT = Path(__file__).resolve().parents[1]
 LUA_HOST = "kvservice.scripting.host_compiled"
@@ -75,5 +75,6 @@ def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_pa
 @pytest.mark.usefixtures("_with_a_toolchain")
 def test_lua_is_found_by_pkg_config_under_the_name_of_another_distribution(monkeypatch, tmp_path):
     flags = [f"-I{tmp_path}", *make_plan().flags[LUA_HOST]]
-    monkeypatch.setenv("PKG_CONFIG", script(tmp_path / "pkg-config", f'[ "$3" = lua-5.1 ] && echo {" ".join(flags)}'))
+    shared = " ".join(flag for flag in flags if flag not in STATIC_LUA_FLAGS.split())
+    monkeypatch.setenv("PKG_CONFIG", script(tmp_path / "pkg-config", f'[ "$3" = lua-5.1 ] && echo {shared}'))
     assert make_plan().flags[LUA_HOST] == flags

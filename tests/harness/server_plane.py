@@ -78,6 +78,10 @@ class FakeGroup:
         self.sightings: dict[str, Sighting] = {}
         """What a node knows that does not lead."""
 
+    @property
+    def is_master(self) -> bool:
+        return not self.is_removed
+
     def agreement_with(self, name: str) -> str:
         return next((peer.agreement for peer in self.all_peers if peer.name == name), "unknown")
 
