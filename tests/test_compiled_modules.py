@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -75,6 +76,6 @@ def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_pa
 @pytest.mark.usefixtures("_with_a_toolchain")
 def test_lua_is_found_by_pkg_config_under_the_name_of_another_distribution(monkeypatch, tmp_path):
     flags = [f"-I{tmp_path}", *make_plan().flags[LUA_HOST]]
-    shared = " ".join(flag for flag in flags if flag not in STATIC_LUA_FLAGS.split())
+    shared = re.sub(r"-l:lib(\S+)\.a", r"-l\1", " ".join(flags).removesuffix(STATIC_LUA_FLAGS))
     monkeypatch.setenv("PKG_CONFIG", script(tmp_path / "pkg-config", f'[ "$3" = lua-5.1 ] && echo {shared}'))
     assert make_plan().flags[LUA_HOST] == flags
