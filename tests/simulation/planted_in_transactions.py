@@ -58,8 +58,8 @@ def gives_scripts_a_clock_of_their_own() -> Planted:
     """What scripts have written is logged with the time of the moment, and not with the time that they saw."""
     propose = Node.propose
 
-    def with_another_time(node: Node, kind: int, payload: bytes, batch: object, _stamp_ms: int = 0) -> int:
-        return propose(node, kind, payload, batch)
+    def with_another_time(node, kind, payload, batch, _stamp_ms=0, **options):
+        return propose(node, kind, payload, batch, **options)
 
     with patch.object(Node, "propose", with_another_time):
         yield
