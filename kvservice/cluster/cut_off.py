@@ -29,23 +29,36 @@ class CutOffDetector:
         self._status = status
         self._config = config
         self._leaderless_ms = 0
-        self._repeat_at_ms = 0
+        self._due_at_ms = 0
+
+    @property
+    def ticks_until_due(self) -> int:
+        """How many ticks may pass before ``passed`` has to be called."""
+        if not self._is_counting():
+            return REPEAT_MS // TICK_MS
+        return max(1, -((self._leaderless_ms - self._due_at_ms) // TICK_MS))
+
+    def _is_counting(self) -> bool:
+        return self._status.node.leader_id is None and self._config.cut_off_after_ms > 0
 
     def passed(self, ticks: int) -> None:
         """Advance by this many ticks of the Raft node, which leave out the time in which this process has stalled."""
         status, config = self._status, self._config
-        if status.node.leader_id is not None or not config.cut_off_after_ms:
-            self._leaderless_ms = self._repeat_at_ms = 0
+        if not self._is_counting():
+            self._leaderless_ms = self._due_at_ms = 0
             status.is_cut_off = False
             return
+        if not self._due_at_ms:
+            # An operator who lets commands wait longer for a leader wants their connections to last as long.
+            self._due_at_ms = max(config.cut_off_after_ms, config.leader_wait_ms, config.outcome_timeout_ms)
+            # The leader was still known in the ticks before the last one.
+            return
         self._leaderless_ms += ticks * TICK_MS
-        # An operator who lets commands wait longer for a leader wants their connections to last as long.
-        limit_ms = max(config.cut_off_after_ms, config.leader_wait_ms, config.outcome_timeout_ms)
-        if self._leaderless_ms < max(limit_ms, self._repeat_at_ms):
+        if self._leaderless_ms < self._due_at_ms:
             return
         if not status.is_cut_off:
             status.is_cut_off = True
             log.warning(Event.CUT_OFF, seconds=self._leaderless_ms // 1000)
-        self._repeat_at_ms = self._leaderless_ms + REPEAT_MS
+        self._due_at_ms = self._leaderless_ms + REPEAT_MS
         for listener in status.on_cut_off:
             listener()

@@ -301,7 +301,7 @@ class RaftGroup:
             self._exchange_digests()
             self._address_updater.check(node)
             self._levels.check(node)
-        return min(self._ticks_to_digest, self._removal.ticks_until_due)
+        return min(self._ticks_to_digest, self._removal.ticks_until_due, self._cut_off.ticks_until_due)
 
     def _met(self, peer: Introduction) -> None:
         """Process the greeting that a peer sends at the start of a stream."""

@@ -285,7 +285,7 @@ class Process:
             self.front.settle()
         if not self.is_up:
             return
-        ticks = self.node.ticks_until_due()
+        ticks = min(self.node.ticks_until_due(), self._cut_off.ticks_until_due)
         wakes_us = self._ticked_us + ticks * self._tick_us
         if wakes_us < self._wakes_us:
             self._wakes_us = wakes_us

@@ -16,7 +16,7 @@ JOBS = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100
 
 @pytest.mark.parametrize("first_level", [None, 2])
 def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) -> None:
-    world = World(1, JOBS._replace(first_level=first_level))
+    world = World(2, JOBS._replace(first_level=first_level))
     world.run(30.0)
     jobs = next(client.jobs for client in world.clients if isinstance(client, Worker))
     assert min(jobs.retries, jobs.claims, len(jobs.finished)) > 0
