@@ -2,8 +2,9 @@
 
 Each database sums up its keys, values and expiry times as they change. The slot dicts resize without notice, so they
 are measured instead, one range of 1,024 slots at a time. A dict never shrinks, so the same pass replaces mostly empty
-dicts with copies. Measuring a range takes over a millisecond with cold caches, so most rounds skip a database whose
-number of keys has not changed.
+dicts with copies. Deleted keys keep their places until a dict resizes, so one with a steady number of changing keys
+doubles once; such dicts are copied too, a few at a time. Measuring a range takes over a millisecond with cold caches,
+so most rounds skip a database whose number of keys has not changed.
 
 Guarantees: ``used_bytes`` costs one addition per database. It is within 15 % of the growth of the process for keys and
 values of all sizes (tests/kvservice/keyspace/test_memory.py measures it).
@@ -14,6 +15,8 @@ not counted.
 from __future__ import annotations
 
 from collections.abc import Sequence, Sized
+from functools import partial
+from operator import is_
 from sys import getsizeof
 from typing import Final
 
@@ -32,6 +35,10 @@ EMPTY_ENTRY_BYTES: Final = 256
 SLACK_BYTES: Final = 2 * SLOTS_PER_RANGE * SHRINK_BYTES_MIN // 8
 TYPICAL_ENTRY_BYTES: Final = 2 * EMPTY_ENTRY_BYTES // 3
 """A slot range above ``SLACK_BYTES`` plus this per key has mostly empty dicts. Finding them takes 0.3 ms."""
+DOUBLED_ENTRY_BYTES: Final = 65
+"""The keys of a dict that uses more for each fit into one of half the size, with room for some more."""
+COPIED_KEYS_MAX: Final = 10_000
+"""How many keys of doubled dicts one step copies, which takes about a millisecond."""
 ROUNDS_UNSEEN: Final = 8
 """Every so many rounds, a range is measured even if the counts are unchanged: inserts may have matched deletes."""
 
@@ -84,6 +91,8 @@ class MemoryMeter:
             ):
                 shrink(db, slot_range)
                 sizes[slot_range] = range_bytes(db, slot_range)
+            elif is_due and sizes[slot_range] > SLACK_BYTES:
+                sizes[slot_range] -= halve_doubled(db, slot_range)
 
 
 def large_slot_bytes(db: Database) -> int:
@@ -102,6 +111,17 @@ def shrink(db: Database, slot_range: int) -> None:
     first = slot_range * SLOTS_PER_RANGE
     for slot in range(first, first + SLOTS_PER_RANGE):
         db.shrink_slot(slot, _is_oversized)
+
+
+def halve_doubled(db: Database, slot_range: int) -> int:
+    """Replace dicts of a slot range that deleted keys have doubled with compact copies; return the bytes saved."""
+    first, budget, saved = slot_range * SLOTS_PER_RANGE, COPIED_KEYS_MAX, 0
+    for slot, keys in enumerate(db.values[first : first + SLOTS_PER_RANGE], first):
+        if len(keys) <= budget and (size := getsizeof(keys)) > max(SHRINK_BYTES_MIN, DOUBLED_ENTRY_BYTES * len(keys)):
+            db.shrink_slot(slot, partial(is_, keys))
+            budget -= len(keys)
+            saved += size - getsizeof(db.values[slot])
+    return saved
 
 
 def _is_oversized(keys: Sized) -> bool:

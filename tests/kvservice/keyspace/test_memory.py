@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.memory import ROUNDS_UNSEEN, MemoryMeter
+from kvservice.keyspace.slots import SLOTS_PER_RANGE, slot_of
 from tests.harness.inprocess import InProcess
 from tests.kvservice.keyspace.memory_probe import WORKLOADS
 
@@ -80,6 +82,23 @@ def test_dicts_that_have_lost_most_of_their_keys_give_memory_back(ours: InProces
     assert meter.overhead_bytes < full / 4
     assert sorted(ours.databases[0].items()) == left
     assert ours.say("TTL {49}99999") == 100
+
+
+def test_dicts_whose_keys_come_and_go_do_not_stay_doubled(ours: InProcess) -> None:
+    meter, db = MemoryMeter(ours.databases), ours.databases[0]
+    tags = [tag for tag in range(5000) if slot_of(b"%d" % tag) < SLOTS_PER_RANGE]
+    for tag, number in product(tags, range(60)):
+        ours.run(b"SET", b"{%d}%d" % (tag, number), b"1")
+    meter.refresh()
+    before, kept = meter.overhead_bytes, list(db.items())
+    for tag, number in product(tags, range(60, 100)):
+        ours.run(b"SET", b"{%d}%d" % (tag, number), b"1")
+        ours.run(b"DEL", b"{%d}%d" % (tag, number))
+    meter.refresh()
+    assert meter.overhead_bytes > 1.1 * before, "one step copies only some"
+    meter.refresh()
+    assert meter.overhead_bytes < 1.05 * before
+    assert list(db.items()) == kept
 
 
 def test_tables_of_use_are_counted(ours: InProcess) -> None:

@@ -15,6 +15,14 @@ def test_a_heartbeat_tells_every_peer_how_far_the_leader_is() -> None:
     assert told == {"n2": 1, "n3": 1}
 
 
+def test_a_peer_that_awaits_commits_is_told_without_a_tick() -> None:
+    raft = leader(node())
+    raft.awaits_commits = lambda peer: peer == "n2"
+    sent = turn(raft)
+    acknowledge(raft, sent, ["n2", "n3"])
+    assert [(peer, message.commit_index) for peer, message in turn(raft)] == [("n2", 1)]
+
+
 def test_how_far_the_leader_is_commits_nothing() -> None:
     raft = node(terms=[1, 1])
     raft.step("n2", Heartbeat(1, 0, 5, 9))
