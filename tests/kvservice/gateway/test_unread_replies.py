@@ -236,10 +236,11 @@ def test_unread_http_responses_share_the_budget_and_one_that_is_read_arrives(nod
 
 @pytest.mark.slow
 def test_a_follower_passes_on_what_fits_and_the_leader_refuses_the_rest_by_its_size(tmp_path):
-    # Under an LRU policy, a follower forwards its reads.
-    options = ("--election-timeout-ms", "2000", "--maxmemory-policy", "allkeys-lru")
-    with ClusterProcesses(tmp_path, 3, *LIMITS, *options) as cluster:
+    with ClusterProcesses(tmp_path, 3, *LIMITS, "--election-timeout-ms", "2000") as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
+        with follower.client() as client:
+            # With keymiss notifications, a follower forwards its reads.
+            client.config_set("notify-keyspace-events", "Em")
         for _ in zip(watched(leader), watched(follower), strict=True):
             assert_reads(follower, [[b"GET", b"big"]] * 7, [BIG] * 7)
             with follower.connect() as peer, peer.makefile("rb") as stream:

@@ -174,9 +174,10 @@ def test_keys_are_counted_and_grouped_by_the_next_part_of_their_names(http, resp
 
 @pytest.mark.slow
 def test_the_scans_of_the_api_are_in_no_slow_log_even_if_they_are_forwarded(tmp_path):
-    # Under an LRU policy, a follower forwards reads too.
-    options = ("--slowlog-log-slower-than", "0", "--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru")
-    with ClusterProcesses(tmp_path, 3, *options) as cluster:
+    with ClusterProcesses(tmp_path, 3, "--slowlog-log-slower-than", "0") as cluster:
+        with cluster.leader().client() as client:
+            # With keymiss notifications, a follower forwards reads too.
+            client.config_set("notify-keyspace-events", "Em")
         for node in (cluster.leader(), cluster.followers()[0]):
             with http_of(node) as http:
                 cluster.until(lambda: command(http, "HSET", "k", "f", "v").is_success, "the first write")
