@@ -100,8 +100,9 @@ def test_the_settings_say_when(settings, expected_ms):
     status, now_ms, calls = ReplicaStatus(), 0, []
     status.node, detector = Mock(leader_id=None), CutOffDetector(status, Config(**settings))
     status.on_cut_off.append(lambda: calls.append(now_ms))
-    while (now_ms := now_ms + 100) < 40_000:
+    while now_ms < 40_000:
         detector.passed(10)
+        now_ms += 100
     assert calls == ([*range(expected_ms, 40_000, 1000)] if expected_ms else [])
 
 

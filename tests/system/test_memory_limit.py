@@ -101,6 +101,9 @@ def test_keys_that_are_hot_only_at_a_follower_survive_eviction(tmp_path, policy)
         reader, writer = (node.client() for node in cluster.followers())
         hot = [f"hot:{number}" for number in range(50)]
         reader.mset(dict.fromkeys(hot, "v" * 1000))
+        # An LFU counter is logarithmic and random, so only many reads set a key apart for certain.
+        for _ in range(500):
+            reader.mget(hot)
         for turn in range(40):
             assert all(reader.mget(hot)), turn
             # The LRU clock has steps of 64 ms.
