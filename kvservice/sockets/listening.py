@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from errno import EADDRNOTAVAIL, EAFNOSUPPORT
+from errno import EADDRINUSE, EADDRNOTAVAIL, EAFNOSUPPORT
 from typing import Final
 
 from kvservice.settings.values import HostPort
@@ -18,19 +18,26 @@ ANY_FAMILY: Final = "::"
 ANY_IPV4: Final = "0.0.0.0"
 NOT_HERE: Final = frozenset({EADDRNOTAVAIL, EAFNOSUPPORT})
 """The errors for an address or an address family that the machine does not have."""
+FREE_PORT_ATTEMPTS: Final = 10
+"""With port 0, the port that the system chooses for the first address may be in use on another."""
 
 
 async def bound(setting: str, address: HostPort) -> list[socket.socket]:
     """Return sockets that are bound to all addresses, on one port. Raise OSError, which names the setting."""
-    sockets: list[socket.socket] = []
-    try:
-        for host in address.hosts:
-            await _bind(host, address.port, sockets)
-    except OSError as error:
-        for one in sockets:
-            one.close()
-        raise OSError(f"{setting} {address} cannot be used: {error.strerror or error}") from error
-    return sockets
+    attempts_left = 1 if address.port else FREE_PORT_ATTEMPTS
+    while True:
+        sockets: list[socket.socket] = []
+        try:
+            for host in address.hosts:
+                await _bind(host, address.port, sockets)
+        except OSError as error:
+            for one in sockets:
+                one.close()
+            attempts_left -= 1
+            if error.errno != EADDRINUSE or not attempts_left:
+                raise OSError(f"{setting} {address} cannot be used: {error.strerror or error}") from error
+        else:
+            return sockets
 
 
 async def grpc_addresses(setting: str, address: HostPort) -> list[str]:
