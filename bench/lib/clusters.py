@@ -93,9 +93,9 @@ class Cluster:
             self.start_node(number)
         self.wait_until_whole()
 
-    def wait_until_whole(self) -> None:
+    def wait_until_whole(self, seconds: float = FORM_SECONDS_MAX) -> None:
         """Wait until every node runs, takes writes and knows the leader; raises RuntimeError with the logs if not."""
-        deadline = monotonic() + FORM_SECONDS_MAX
+        deadline = monotonic() + seconds
         missing = list(self.numbers)
         while missing and monotonic() < deadline:
             try:

@@ -36,6 +36,8 @@ MEMORY_LIMIT_MIB: Final = 1024
 """The chart's limit, which is the twice ``maxmemory`` of docs/sizing.md."""
 JOBS_PER_SECOND: Final = 50
 SAMPLE_SECONDS: Final = 1.0
+RESTART_SECONDS_MAX: Final = 180.0
+"""A node replays up to ten minutes of the load, while the load goes on."""
 WARM_UP_SHARE: Final = 1 / 8
 DEFECTS: Final = ('"defect_found"', '"command_defect"', "Traceback")
 PICTURE: Final = ROOT / "build" / "soak.svg"
@@ -83,7 +85,12 @@ class Soak:
         ]  # fmt: skip
         for number, event in enumerate(events, 1):
             sleep(max(0.0, self._began_s + self._seconds * number / len(events) - monotonic()))
-            event()
+            try:
+                event()
+            except RuntimeError as error:
+                # The samples so far are still worth judging and drawing.
+                self.problems.append(str(error))
+                return
 
     def _leader(self) -> int:
         self._cluster.wait_until_whole()
@@ -114,7 +121,7 @@ class Soak:
         self._restarts.append((node, monotonic() - self._began_s))
         self._cluster.kill(node)
         self._cluster.start_node(node)
-        self._cluster.wait_until_whole()
+        self._cluster.wait_until_whole(RESTART_SECONDS_MAX)
 
     def _is_warming_up(self, taken: Sample) -> bool:
         """Return whether a node has restarted shortly before a sample. A new process is smaller for a while."""
