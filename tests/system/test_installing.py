@@ -256,4 +256,5 @@ def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_p
     }
     assert {name for name in names if name.endswith((".c", ".so"))} == set()
     # These are the only C files that Cython does not generate.
-    assert tracked("*.c") == {"bench/apps/jobs.c", "tests/harness/frozen_clock.c"}
+    of_benchmarks = {f"bench/apps/{name}.c" for name in ("jobs", "distance", "slow_sync")}
+    assert tracked("*.c") == {*of_benchmarks, "tests/harness/frozen_clock.c"}
