@@ -130,6 +130,8 @@ def measure_load(name: str, deployments: Sequence[Deployment], options: argparse
         contestants = [
             Contestant(name, deployment, route, stack, is_shared=options.shared_connection)
             for deployment in deployments
+            # WAITAOF blocks its connection, so clients that share one would wait for each other.
+            if not (options.shared_connection and deployment.waits_for_replica)
             for route in routes_of(name, deployment, options.routes)
         ]
         for contestant in contestants:
