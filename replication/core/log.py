@@ -10,7 +10,7 @@ Terms are stored as runs (first index, term), one per leader, so the term of eve
 without reading the disk.
 
 Guarantees: an entry stays in memory until it is durable and applied. After that, at most ``retain_bytes`` of payload
-are kept for lagging peers. A committed entry is never replaced.
+in at most ``RETAINED_ENTRIES_MAX`` entries are kept for lagging peers. A committed entry is never replaced.
 Leaves to the caller: replaying committed entries of earlier runs, which are on disk only (``replay_end``).
 Reference: Raft thesis, sections 3.5 (log matching) and 5.1 (compaction).
 """
@@ -19,10 +19,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from typing import Final
 
 from replication.core.messages import Entry, EntryKind
 
 CONFIGURATION = EntryKind.CONFIGURATION
+
+RETAINED_ENTRIES_MAX: Final = 1 << 15
+"""An entry takes about 250 bytes beside its payload, so ``retain_bytes`` alone does not limit short or empty ones."""
 
 
 class RaftLog:
@@ -244,7 +248,8 @@ class RaftLog:
             size += len(entry[4])
         self.unapplied_bytes -= size
         self.applied_bytes += size
-        if self.applied_bytes > self.retain_bytes or not self.retain_bytes:
+        has_too_many = self.applied - self.memory_first >= RETAINED_ENTRIES_MAX
+        if self.applied_bytes > self.retain_bytes or has_too_many or not self.retain_bytes:
             self._drop_applied()
         return taken
 
@@ -267,7 +272,7 @@ class RaftLog:
         self.base_term = term
 
     def _drop_applied(self) -> None:
-        """Drop the oldest applied and durable entries until an eighth of ``retain_bytes`` is free.
+        """Drop the oldest applied and durable entries until an eighth of both limits is free.
 
         Freeing an eighth at a time keeps this rare, since deleting from the front of a list takes linear time.
         """
@@ -278,9 +283,10 @@ class RaftLog:
             self.applied_bytes = 0
             return
         enough = self.retain_bytes * 7 // 8
+        surplus = self.applied + 1 - self.memory_first - RETAINED_ENTRIES_MAX * 7 // 8
         size = self.applied_bytes
         count = 0
-        while count < droppable and (size > enough or not self.retain_bytes):
+        while count < droppable and (size > enough or count < surplus or not self.retain_bytes):
             size -= len(self.entries[count].payload)
             count += 1
         del self.entries[:count]

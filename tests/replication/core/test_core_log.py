@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from replication.core.log import RaftLog
+from replication.core.log import RETAINED_ENTRIES_MAX, RaftLog
 from replication.core.messages import Entry, EntryKind
 
 
@@ -98,6 +98,18 @@ def test_what_is_applied_stays_in_memory_up_to_a_bound() -> None:
     log.take_committed()
     assert (log.memory_first, log.applied_bytes) == (3, 70)
     assert log.term_of(1) == 1
+
+
+def test_applied_entries_without_payload_are_limited_by_their_number() -> None:
+    log = grown(*[1] * (RETAINED_ENTRIES_MAX + 1), size=0)
+    log.retain_bytes = 80
+    log.commit(RETAINED_ENTRIES_MAX)
+    log.take_committed()
+    assert len(log.entries) == RETAINED_ENTRIES_MAX + 1
+    log.commit(RETAINED_ENTRIES_MAX + 1)
+    log.take_committed()
+    assert len(log.entries) == RETAINED_ENTRIES_MAX * 7 // 8
+    assert log.entries[0].index == log.memory_first
 
 
 def test_what_is_not_durable_stays_in_memory_though_it_is_applied() -> None:
