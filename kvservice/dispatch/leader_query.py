@@ -36,6 +36,10 @@ class LeaderQuery(Session):
         """Send the command, without admission on this node."""
         router.ask_leader(Call(self, self.db, [QUERY], [args], perf_counter_ns(), QUERY))
 
+    def read(self, router: Router) -> None:
+        """Send a read that touches no data, whose reply is ``HERE`` if this node has become current and run it."""
+        router.read(Call(self, self.db, [QUERY], [[b"PING"]], perf_counter_ns(), QUERY))
+
     def deliver(self, replies: list[Reply]) -> None:
         """Pass the reply to the callback."""
         self._answered(replies[0])

@@ -55,6 +55,7 @@ class NodeCommands:
         self.scripts = ScriptHost(replica, monitors, partial(NodeCall, self, replica.this_node))
         # The members of ServicePort that another object implements as they are.
         self.ask = replica.client.ask
+        self.catch_up = replica.catch_up
         self.pause, self.unpause = replica.pauses.pause, replica.pauses.unpause
         self.digest = replica.dataset_walks.digest
         self.wait_for_lock = replica.lock_calls.wait

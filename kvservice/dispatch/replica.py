@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from time import monotonic, perf_counter_ns
-from typing import Protocol
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -32,6 +32,7 @@ from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
 from kvservice.dispatch.leader.expired_fields import FieldExpiry
 from kvservice.dispatch.leader.expired_keys import ActiveExpiry
 from kvservice.dispatch.leader.expired_leases import LeaseExpiry
+from kvservice.dispatch.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.pauses import Pauses
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
@@ -43,7 +44,7 @@ from kvservice.node.starting import StartingNode
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply import Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
@@ -52,6 +53,9 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
+
+CATCH_UP_RETRY_SECONDS: Final = 0.05
+CATCH_UP_TRIES_MAX: Final = 6
 
 
 class ConnectionsPort(Protocol):
@@ -236,6 +240,29 @@ class Replica:
         specs = [self.table.spec_for(args) for args in commands]
         call = Call(session, session.db, specs, commands, perf_counter_ns(), None)
         self.router.enqueue(call, encode_commands(commands))
+
+    def catch_up(self) -> Pending:
+        """Return a wait that ends once this node has applied every write acknowledged so far, or cannot find out.
+
+        A follower applies a write some milliseconds after its reply, so it calls this before it refuses a password.
+        """
+        wait = Pending()
+        self._read_own_state(wait, CATCH_UP_TRIES_MAX)
+        return wait
+
+    def _read_own_state(self, wait: Pending, tries: int) -> None:
+        if not (tries and self.router.is_forwarding and self.status.refusal is None):
+            wait.resolve(None)
+        if wait.is_resolved:
+            return
+
+        def answered(reply: Reply) -> None:
+            # Any other reply is the leader's, which says nothing about the state of this node.
+            if reply is HERE:
+                self.timers.soon(lambda: wait.resolve(None))
+
+        LeaderQuery(self.ids.next_session_id(), 0, answered).read(self.router)
+        self.timers.after(CATCH_UP_RETRY_SECONDS, lambda: self._read_own_state(wait, tries - 1))
 
     def _reads_at_once(self, session: Session) -> bool:
         """Return whether a session may read this node's applied state without a ReadIndex round."""

@@ -9,6 +9,7 @@ Reference: RFC 6750 (bearer tokens), RFC 7617 (basic authentication).
 
 from __future__ import annotations
 
+from asyncio import Event
 from base64 import b64decode
 from binascii import Error as Base64Error
 from collections.abc import Awaitable, Callable
@@ -20,6 +21,7 @@ from google.protobuf.message import Message
 from kvservice.errors import NoAuthentication, WrongPassword
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.users import DEFAULT, Rights
+from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import ProtectedMode, denies
 from kvservice.settings.config import Config
 
@@ -63,6 +65,18 @@ def authenticated(rights: Rights, authorization: str | None, address: str, *, is
         error.delay_seconds = rights.delay_seconds(address)
         raise error
     return name
+
+
+async def await_new_password(
+    rights: Rights, catch_up: Callable[[], Pending], authorization: str | None, address: str
+) -> None:
+    """If the credentials are wrong, wait until this node has caught up, because they may have been set just now."""
+    try:
+        authenticated(rights, authorization, address, is_noted=False)
+    except WrongPassword:
+        caught_up = Event()
+        catch_up().then(lambda _reply: caught_up.set())
+        await caught_up.wait()
 
 
 def _named(given: str) -> tuple[bytes, bytes]:

@@ -29,13 +29,14 @@ from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
-from kvservice.grpc.callers import address_of, authorization_of, user_of
+from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.node.acl.users import Rights
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
+from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
 from kvservice.state_machine.defects import InternalError
 
@@ -84,11 +85,17 @@ class Gate:
     """Admission control and metrics for all calls of a server."""
 
     def __init__(
-        self, config: Config, rights: Rights, unsent: UnsentAnswers, on_defect: Callable[[str, BaseException], None]
+        self,
+        config: Config,
+        rights: Rights,
+        catch_up: Callable[[], Pending],
+        unsent: UnsentAnswers,
+        on_defect: Callable[[str, BaseException], None],
     ) -> None:
         self.unsent = unsent
         self._config = config
         self._rights = rights
+        self._catch_up = catch_up
         self._on_defect = on_defect
         """Called with the method name and the exception when a method fails unexpectedly."""
         self.methods: dict[str, MethodStats] = {}
@@ -102,7 +109,7 @@ class Gate:
         """Return the metrics of a method."""
         return self.methods.setdefault(f"{method.containing_service.full_name}/{method.name}", MethodStats())
 
-    def admit(self, context: CallContext) -> None:
+    async def admit(self, context: CallContext) -> None:
         """Admit or refuse a call that is already counted as running.
 
         Raise DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
@@ -111,7 +118,10 @@ class Gate:
             raise DeadlinePassed
         if self.running > self._config.maxclients:
             raise Overloaded(f"{self.running} calls are under way, allowed are {self._config.maxclients} (maxclients)")
-        user_of(self._rights, self._config, authorization_of(context), address_of(context))
+        authorization, address = authorization_of(context), address_of(context)
+        if authorization is not None:
+            await await_new_password(self._rights, self._catch_up, authorization, address)
+        user_of(self._rights, self._config, authorization, address)
 
     def take(self, size_bytes: int) -> None:
         """Reserve memory for a request. Raise Overloaded if other requests leave no room for it."""
@@ -230,7 +240,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
         taken = 0
         with counted(gate, stats) as outcome:
             try:
-                gate.admit(context)
+                await gate.admit(context)
                 gate.take(len(raw))
                 taken = len(raw)
                 return _encoded(gate, context, await call(decode(raw), context))
@@ -253,7 +263,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
     async def handle(raw: bytes, context: CallContext) -> None:
         with counted(gate, stats) as outcome:
             try:
-                gate.admit(context)
+                await gate.admit(context)
                 async with aclosing(call(decode(raw), context)) as responses:
                     async for response in responses:
                         await gate.unsent.write(context, response.SerializeToString())
@@ -273,7 +283,7 @@ def bidirectional(gate: Gate, method: MethodDescriptor, call: BytesCall) -> Any:
     async def handle(_requests: AsyncIterator[bytes], context: CallContext) -> None:
         with counted(gate, stats) as outcome:
             try:
-                gate.admit(context)
+                await gate.admit(context)
                 await call(context)
                 return
             except Exception as exception:

@@ -111,7 +111,7 @@ class ApiServer:
         self.tls_address: HostPort | None = None
         """The TLS listening address, set by ``start``."""
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
-        self.gate = Gate(replica.config, replica.this_node.rights, unsent, _log_defect)
+        self.gate = Gate(replica.config, replica.this_node.rights, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
         self._connections = connections
         self._node_health = health

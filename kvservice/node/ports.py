@@ -83,6 +83,9 @@ class ServicePort(Protocol):
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run what the caller has queued since MULTI."""
 
+    def catch_up(self) -> Pending:
+        """Return a wait that ends once this node has applied every write acknowledged so far, or cannot find out."""
+
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Call ``act`` once on the event loop, later."""
 

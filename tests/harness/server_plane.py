@@ -254,6 +254,12 @@ class FakeService:
             digest.add(chunk)
         pending.resolve(Status(shown(digest.total())))
 
+    def catch_up(self) -> Pending:
+        """Nothing is behind."""
+        pending = Pending()
+        pending.resolve(None)
+        return pending
+
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Remember; ``run_timers`` lets time pass."""
         self.timers.append((seconds, act))

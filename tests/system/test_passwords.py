@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import socket
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.migration.v1 import migration_pb2
+from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
@@ -194,3 +196,33 @@ def test_refusals_are_logged_with_where_they_came_from_and_without_what_was_give
     log = node.log_path.read_text()
     assert PASSWORD not in log
     assert WRONG not in log
+
+
+def test_a_new_password_works_at_once_on_a_follower(tmp_path):
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        admin, follower = cluster.leader().client(), cluster.followers()[0]
+        connection = follower.client()
+        with grpc.insecure_channel(follower.grpc_endpoint) as channel:
+            get = channel.unary_unary("/redan.kv.v1.KVService/Get", kv_pb2.GetRequest.SerializeToString)
+
+            def by_auth(password):
+                assert connection.execute_command("AUTH", "ann", password)
+
+            def by_hello(password):
+                assert connection.execute_command("HELLO", "2", "AUTH", "ann", password)
+
+            def by_grpc(password):
+                get(kv_pb2.GetRequest(key=b"k"), metadata=[("authorization", basic(password))], timeout=TIMEOUT_S)
+
+            def by_http(password):
+                url = f"http://127.0.0.1:{follower.addresses['admin'][1]}/v1/keys"
+                urllib.request.urlopen(urllib.request.Request(url, headers={"authorization": basic(password)})).close()
+
+            for number, log_in in enumerate([by_auth, by_hello, by_grpc, by_http] * 10):
+                admin.execute_command("ACL", "SETUSER", "ann", "on", "resetpass", f">{number}", "~*", "+@all")
+                log_in(number)
+        assert connection.execute_command("ACL", "LOG") == []
+
+
+def basic(password):
+    return "Basic " + base64.b64encode(f"ann:{password}".encode()).decode()

@@ -21,7 +21,7 @@ from starlette.requests import Request
 
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, WrongPassword
-from kvservice.grpc.callers import authenticated
+from kvservice.grpc.callers import authenticated, await_new_password
 from kvservice.http.api.errors import HttpError
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
@@ -77,6 +77,7 @@ async def user_of(request: Request, replica: Replica) -> bytes:
     authorization = request.headers.get("authorization")
     if authorization is not None:
         authorization = authorization.encode("latin-1").decode("utf-8", "replace")
+        await await_new_password(rights, replica.catch_up, authorization, address)
     try:
         name = authenticated(rights, authorization, address)
     except WrongPassword as error:

@@ -6,6 +6,8 @@ Reference: the Redis command pages of the connection group; texts of redis-serve
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from kvservice.commands.base.arguments import NOT_AN_INTEGER, SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, WrongPassword
@@ -64,16 +66,30 @@ def auth(call: ServerCall, args: Args) -> Reply | Pending:
             "Are you sure your configuration is correct?"
         )
     user, password = (args[1], args[2]) if len(args) == 3 else (DEFAULT, args[1])
-    return OK if call.node.rights.log_in(call.session, user, password) else refused(call)
+    return _log_in(call, user, password, b"AUTH", lambda: OK)
 
 
-def refused(call: ServerCall) -> Reply | Pending:
-    """Reply that the password is wrong, with a delay that grows with the failures from the same host."""
-    seconds = call.node.rights.delay_seconds(call.session.address)
-    if not seconds:
+def _log_in(call: ServerCall, user: bytes, password: bytes, name: bytes, reply: Callable[[], Reply]) -> Reply | Pending:
+    """Authenticate, and return ``reply()``. A refusal is delayed, the longer the more failures the host has had."""
+    rights, session = call.node.rights, call.session
+    if rights.knows(user, password):
+        rights.log_in(session, user, password, name)
+        return reply()
+    caught_up, pending = call.service.catch_up(), Pending()
+
+    def check_again(_reply: Reply) -> None:
+        if session.is_closed:
+            rights.note_failure(None, session.address, user, name)
+        elif rights.log_in(session, user, password, name):
+            pending.resolve(reply())
+        elif seconds := rights.delay_seconds(session.address):
+            call.service.after(seconds, lambda: pending.resolve(ErrorReply(WrongPassword())))
+        else:
+            pending.resolve(ErrorReply(WrongPassword()))
+
+    caught_up.then(check_again)
+    if pending.is_resolved:
         raise WrongPassword
-    pending = Pending()
-    call.service.after(seconds, lambda: pending.resolve(ErrorReply(WrongPassword())))
     return pending
 
 
@@ -103,13 +119,19 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             raise RequestError(f"Syntax error in HELLO option '{args[at].decode('utf-8', 'surrogateescape')}'")
     # All options were read. Only now the connection changes, so that a HELLO with an error leaves it as it was.
-    if login is not None and not call.node.rights.log_in(session, *login, b"HELLO"):
-        return refused(call)
+    if login is not None:
+        return _log_in(call, *login, b"HELLO", lambda: _greet(call, protocol, name))
     if not session.authenticated:
         raise NoAuthentication(
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> "
             "<pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
         )
+    return _greet(call, protocol, name)
+
+
+def _greet(call: ServerCall, protocol: int, name: bytes | None) -> Reply:
+    """Apply the options of HELLO, and return its reply."""
+    session = call.session
     if name is not None:
         session.name = name
     session.protocol = protocol

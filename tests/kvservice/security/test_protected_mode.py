@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -11,6 +12,7 @@ from kvservice.errors import NoAuthentication
 from kvservice.grpc.calls import CallContext, Gate
 from kvservice.grpc.status import outcome_of
 from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import ProtectedMode, denies, is_loopback
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
@@ -63,26 +65,26 @@ def called_from(peer: str) -> CallContext:
 def gate(**settings: Any) -> Gate:
     config = Config(**settings)
     node = FakeNode(config)
-    return Gate(config, node.rights, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
+    return Gate(config, node.rights, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
 
 
 def test_a_call_from_outside_is_refused_and_told_both_ways_out() -> None:
     with pytest.raises(ProtectedMode) as refused:
-        gate().admit(called_from("ipv4:10.1.2.3:40000"))
+        asyncio.run(gate().admit(called_from("ipv4:10.1.2.3:40000")))
     assert (refused.value.grpc_status, refused.value.reason) == ("PERMISSION_DENIED", "PROTECTED_MODE")
     assert outcome_of(refused.value) == kv_pb2.OUTCOME_REJECTED
     assert "--requirepass-file" in refused.value.text
     assert "--protected-mode no" in refused.value.text
     with pytest.raises(ProtectedMode):
-        gate().admit(called_from("ipv6:%5Bfd00::2%5D:40000"))
+        asyncio.run(gate().admit(called_from("ipv6:%5Bfd00::2%5D:40000")))
 
 
 def test_a_call_from_this_machine_is_served() -> None:
     for peer in ("ipv4:127.0.0.1:40000", "ipv6:%5B::1%5D:40000"):
-        gate().admit(called_from(peer))
-    gate(protected_mode=False).admit(called_from("ipv4:10.1.2.3:40000"))
+        asyncio.run(gate().admit(called_from(peer)))
+    asyncio.run(gate(protected_mode=False).admit(called_from("ipv4:10.1.2.3:40000")))
 
 
 def test_with_a_password_a_call_from_outside_is_asked_for_it() -> None:
     with pytest.raises(NoAuthentication):
-        gate(requirepass="secret").admit(called_from("ipv4:10.1.2.3:40000"))
+        asyncio.run(gate(requirepass="secret").admit(called_from("ipv4:10.1.2.3:40000")))
