@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.dispatch.unfolding import unfolded
-from kvservice.errors import RedanError
+from kvservice.errors import LeadershipLost, RedanError
 from kvservice.keyspace.database import Database
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
@@ -32,6 +32,8 @@ from kvservice.state_machine.draft import DraftEntry
 
 COMMAND_BYTES: Final = 100
 """The estimated memory of a write beyond its bytes: objects and a dictionary entry."""
+NOT_KEPT: Final = ErrorReply(LeadershipLost())
+"""What the log has in place of a long reply in a shared call. The client gets it if the leader sends no reply."""
 
 
 class Call(Struct, frozen=True):
@@ -130,7 +132,15 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
 def _kept(replies: list[Reply], session: Session) -> bytes | None:
     """Return replies encoded for the log, or None if they are too long to be stored there."""
     encoded = encode_for_peer(replies, session.address)
-    return encoded if len(encoded) <= ANSWER_BYTES_MAX else None
+    if len(encoded) <= ANSWER_BYTES_MAX:
+        return encoded
+    if not session.is_shared:
+        return None
+    # One client's long reply must not make the outcome of the other clients' scripts unknown.
+    short = [
+        reply if len(encode_for_peer([reply], session.address)) <= ANSWER_BYTES_MAX else NOT_KEPT for reply in replies
+    ]
+    return encode_for_peer(short, session.address)
 
 
 def _refusal(args: Args) -> Reply:

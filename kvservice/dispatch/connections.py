@@ -41,6 +41,9 @@ from replication.feature_level import OLDEST_LEVEL
 JOINED_BYTES_MAX: Final = 64 * 1024
 """How much of a backlog is submitted at once: a few hundred short commands, which take a millisecond or two."""
 
+Pipeline = tuple[Session, list[Args], bytes | None]
+"""The next commands of a session, and their RESP if it is known."""
+
 
 class SessionRouting(Protocol):
     """What takes the commands of clients in a cluster with shards (shards/routing)."""
@@ -173,7 +176,7 @@ class Connections:
             or (not alike and len(commands) > 1 and not are_alike(commands))
         ):
             # Scripts and a pipelined MULTI … EXEC are common enough to have fast paths of their own.
-            if spec is not None and spec.is_script and self._submit_scripts(session, spec, commands, raw, arrived_ns):
+            if spec is not None and spec.is_script and not self.submit_scripts([(session, commands, raw)], arrived_ns):
                 return
             if len(commands) < 3 or not self.transactions.submit_whole(session, commands, raw, arrived_ns):
                 self._submit_mixed(session, commands, arrived_ns)
@@ -234,25 +237,32 @@ class Connections:
         longest = max(map(len, chain.from_iterable(commands)))
         return longest > self._key_bytes_max or longest * len(commands[0]) > CARRIED_BYTES_MAX
 
-    def _submit_scripts(
-        self, session: Session, spec: CommandSpec, commands: list[Args], raw: bytes | None, arrived_ns: int
-    ) -> bool:
-        """Enqueue a pipeline of one script command if all of it is sure to be admitted; return True if so. Hot path."""
-        if (
-            (session.pending and not self._router.has_only_scripts(session))
-            or not session.takes_fast_path_but_for_rights
-            or self._needs_admission()
-            or spec.level > self._machine.level
-            or (len(commands) > 1 and not are_alike(commands))
-            or not spec.arity_min <= len(commands[0]) <= spec.fast_path_args_max
-            or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > self._short_bytes
-            or self._status.is_log_behind()
-            or (session.forbids is not None and not _are_allowed(session.forbids, spec, commands))
-        ):
-            return False
-        session.last_command = spec.name
-        self._router.enqueue_scripts(Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec))
-        return True
+    def submit_scripts(self, batch: list[Pipeline], arrived_ns: int) -> list[Pipeline]:
+        """Enqueue the pipelines of one script command that are sure to be admitted; return the others. Hot path.
+
+        No session is held, or subject to the routing between shards.
+        """
+        if self._needs_admission() or self._status.is_log_behind():
+            return batch
+        others: list[Pipeline] = []
+        level, enqueue = self._machine.level, self._router.enqueue_plain_scripts
+        for pipeline in batch:
+            session, commands, raw = pipeline
+            spec = self._by_name.get(commands[0][0])
+            if (
+                spec is not None
+                and spec.is_script
+                and spec.level <= level
+                and session.takes_fast_path_but_for_rights
+                and _are_calls_of(spec, commands)
+                and (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) <= self._short_bytes
+                and (session.forbids is None or _are_allowed(session.forbids, spec, commands))
+                and enqueue(Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec), raw)
+            ):
+                session.last_command = spec.name
+            else:
+                others.append(pipeline)
+        return others
 
     # -- for the compiled fronts --------------------------------------------------------------------------------------
 
@@ -437,6 +447,15 @@ class Connections:
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:
             self.submit(session, _joined(backlog) if session.is_connection else backlog.popleft(), None)
+
+
+def _are_calls_of(spec: CommandSpec, commands: list[Args]) -> bool:
+    """Return whether all commands have the name of the first, and a number of arguments that the fast path takes."""
+    name = commands[0][0]
+    for args in commands:  # noqa: SIM110 - a generator costs more than the check of the usual single command
+        if args[0] != name or not spec.arity_min <= len(args) <= spec.fast_path_args_max:
+            return False
+    return True
 
 
 def _are_allowed(forbids: Forbids, spec: CommandSpec, commands: list[Args]) -> bool:

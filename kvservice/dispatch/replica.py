@@ -27,6 +27,7 @@ from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
+from kvservice.dispatch.forwarding.script_batches import ScriptBatches
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
 from kvservice.dispatch.leader.expired_fields import FieldExpiry
@@ -118,7 +119,10 @@ class Replica:
             machine, status, runner.answer_forwarded, self._take_over_locally, now, call_soon, call_later
         )
         self.forwarder.origin = ids.incarnation
-        self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
+        script_batches = ScriptBatches(runner, self.forwarder, ids, timers)
+        self.router = router = Router(
+            runner, self.forwarder, script_batches, timers, self._leader_changed, self.admitted_writes.ended
+        )
         sent_calls = SentCalls(runner, self.forwarder)
         runner.subscribe(router, sent_calls.apply)
         runner.on_restore.append(lambda _snapshot: self.forwarder.log_skipped())
@@ -132,6 +136,7 @@ class Replica:
         self.this_node.on_config_changed.append(self._config_changed)
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         rights = self.this_node.rights
+        script_batches.attach(rights)
         router.acl_revision = lambda: rights.revision
         self.blocked = BlockedClients(runner, status, ids, timers, client, rights, router.move_time)
         self.this_node.count_blocking_keys = self.blocked.key_counts

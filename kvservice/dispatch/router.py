@@ -37,6 +37,7 @@ from typing import Final
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, CommandBatch, ForwardedBatch, lost
 from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
+from kvservice.dispatch.forwarding.script_batches import ScriptBatches
 from kvservice.dispatch.forwarding.sent_batches import needs_check_by_leader
 from kvservice.dispatch.read_window import ReadWindow
 from kvservice.dispatch.runner import Runner
@@ -47,6 +48,7 @@ from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import NO_LANE, Session
+from kvservice.protocol.table import CommandSpec
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
@@ -74,6 +76,7 @@ class Router:
         self,
         runner: Runner,
         forwarder: Forwarder,
+        script_batches: ScriptBatches,
         timers: Timers,
         on_switched: Callable[[], None],
         on_ended: Callable[[Batch], None],
@@ -85,6 +88,7 @@ class Router:
         """Whether this node cannot propose. False at the start: the first proposal finds out who the leader is."""
         self.acl_revision: Callable[[], int] = lambda: 0
         """Returns the revision of the ACL users by which this node admits commands."""
+        self._script_batches = script_batches
         self._sent = forwarder.batches
         self._sent_batches_last = False
         """What ``sends_batches`` returned last."""
@@ -94,7 +98,10 @@ class Router:
         self._call_soon = timers.soon
         self._call_later = timers.after
         self._lane = NO_LANE + 2
-        """The lane of writes and of all forwarded calls. That of reads is one higher, that of scripts its negative."""
+        """The lane of writes and of all forwarded calls. That of reads is one higher, and that of scripts its negative.
+
+        Scripts that are forwarded in batches have the negative of the lane of reads.
+        """
         self._open: Batch | None = None
         """The batch of writes that is not proposed yet."""
         self._reads: Batch | None = None
@@ -121,7 +128,8 @@ class Router:
     @property
     def calls_open(self) -> int:
         """The number of admitted calls that have not been handed to the Raft node yet."""
-        return sum(len(batch.calls) + len(batch.forwarded) for batch in (self._open, self._reads) if batch is not None)
+        batches = [batch for batch in (self._open, self._reads) if batch is not None]
+        return sum(len(batch.calls) + len(batch.forwarded) for batch in batches) + self._script_batches.calls_open
 
     @property
     def lane(self) -> int:
@@ -190,6 +198,23 @@ class Router:
             self._forward(call, b"")
         else:
             self.scripts.add(call)
+
+    def enqueue_plain_scripts(self, call: Call, raw: bytes | None) -> bool:
+        """Queue or forward a pipeline of one script command; return False if it could overtake a pending call. Hot."""
+        session, batch_lane = call.session, -self._lane - 1
+        if session.pending and session.lane == -self._lane:
+            self.enqueue_scripts(call)
+        elif self.is_forwarding and _may_share_call(session, call.specs[0]):
+            if session.pending and session.lane != batch_lane:
+                return False
+            session.add_pending()
+            session.lane = batch_lane
+            self._script_batches.add(call, raw or encode_commands(call.commands))
+        elif session.pending:
+            return False
+        else:
+            self.enqueue_scripts(call)
+        return True
 
     def ask_leader(self, call: Call) -> None:
         """Have the leader answer the only call of a session, whichever node that is."""
@@ -605,6 +630,17 @@ class Router:
             self.enqueue(call, encode_commands(writes) if writes else b"")
         # The session may have more calls in the forwarder, which new ones must not overtake.
         call.session.lane = NO_LANE
+
+
+def _may_share_call(session: Session, spec: CommandSpec) -> bool:
+    """Return whether the leader needs to know no more of a client than its database and user, to run its script."""
+    return (
+        spec.is_write
+        and not spec.deny_oom
+        and session.is_connection
+        and not (session.no_touch or session.is_in_doubt)
+        and session.on_script_reads is None
+    )
 
 
 def _refuse_forwarded(batch: Batch) -> None:

@@ -13,6 +13,7 @@ How a chunk of one client's input is handled:
     some writes        batched for the Raft log, together with the reads between them
     MULTI … EXEC       counts as one read or write, if all of it has arrived and the client watches no key
     one blocking pop   batched for the Raft log, unless the client has replies outstanding (front_batch.pxi)
+    one script         collected with those of other clients, unless the client has replies outstanding
     anything else      passed to the Connection, with all commands of the chunk that are not yet answered
 
 A user with a restricted ACL takes the fast path only for keys with an allowed prefix (node/acl/prefixes).
@@ -27,7 +28,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.errno cimport errno
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc, realloc
-from libc.string cimport memcpy, memmove
+from libc.string cimport memchr, memcpy, memmove, strncasecmp
 
 from kvservice.keyspace.database_compiled cimport has_prefix
 from kvservice.state_machine.fast_path cimport FastPath
@@ -60,6 +61,8 @@ from kvservice.state_machine.spec_table cimport (
     taken,
     write_digits,
 )
+
+from kvservice.protocol.bulk_strings import one_command
 
 cdef extern from "<sys/epoll.h>" nogil:
     ctypedef union epoll_data_t:
@@ -103,6 +106,19 @@ include "front_payload.pxi"
 include "front_batch.pxi"
 
 
+cdef bint begins_with_script(const char* at, const char* end) noexcept:
+    """Return whether the first command of some input is EVALSHA, EVAL or FCALL."""
+    cdef const char* name = <const char*>memchr(at, c"\n", end - at)
+    if name == NULL or end - name < 14:
+        return False
+    name += 1
+    return not (
+        strncasecmp(name, "$7\r\nevalsha\r\n", 13)
+        and strncasecmp(name, "$4\r\neval\r\n", 10)
+        and strncasecmp(name, "$5\r\nfcall\r\n", 11)
+    )
+
+
 cdef class Front:
     """All RESP clients of a node."""
 
@@ -125,6 +141,7 @@ cdef class Front:
     cdef CommandBatch _for_log
     cdef CommandBatch _for_round
     cdef CommandBatch _after_writes
+    cdef list _scripts
     cdef Buffer _discarded
     cdef char* _chunk
     cdef long long _poll_number
@@ -156,6 +173,7 @@ cdef class Front:
         self._fast_path = FastPath.__new__(FastPath)
         self._last_names = (b"GET", b"SET", b"MGET", b"PING")
         self._transports = set()
+        self._scripts = []
         self._dirty = []
         self._resumed = []
         self._dropped = []
@@ -229,7 +247,8 @@ cdef class Front:
         """Serve the clients that are ready.
 
         Return three batches, each None if empty: writes, reads that need a ReadIndex round, and reads that must follow
-        their client's pending writes. The fourth item is the number of clients that were read from.
+        their client's pending writes. Then come the scripts, as (session, commands, RESP), which the caller submits at
+        once, and the number of clients that were read from.
         """
         cdef epoll_event events[EVENTS]
         cdef int count, at
@@ -264,7 +283,8 @@ cdef class Front:
         for batch in batches:
             if batch is not None:
                 batch._close(arrived_ns)
-        return *batches, self._served
+        scripts, self._scripts = self._scripts, []
+        return *batches, scripts, self._served
 
     def counts(self) -> tuple[int, ...]:
         """Return and reset the counters.
@@ -365,6 +385,8 @@ cdef class Front:
             if at == end:
                 return 0
         kind = cut(at, end, &self._bounds, &command)
+        if kind == OTHER and begins_with_script(at, end) and self._collect_script(transport, at, end):
+            return 0
         # Not a fast-path command, or the session's state (MULTI, another database, pending replies) rules it out.
         if kind == OTHER or (transport._uses_connection and not self._try_fast_path(transport)):
             return self._hand_over(transport, at, end)
@@ -435,6 +457,24 @@ cdef class Front:
         if place < end:
             put(&transport._unread, place, end - place)
         return 0
+
+    cdef bint _collect_script(self, Transport transport, const char* at, const char* end) except -1:
+        """Take input that is exactly one short script, from a client with nothing outstanding; return whether it is."""
+        if transport._waiting or end - at > self._bounds.text_bytes_max:
+            return False
+        if transport._uses_connection and not transport._session.fast_path_protocol():
+            return False
+        text = PyBytes_FromStringAndSize(at, end - at)
+        args = one_command(text)
+        if args is None:
+            return False
+        self._scripts.append((transport._session, [args], text))
+        # The session counts the script as pending, and its Connection writes the reply.
+        transport._uses_connection = True
+        transport._poll_number = self._poll_number
+        self._note_read(transport, end - at, 0)
+        transport._session.last_name = args[0]
+        return True
 
     cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
         """Answer the PINGs at the start of the input, if the client may run them; return the bytes consumed."""

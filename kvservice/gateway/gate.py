@@ -13,7 +13,7 @@ from time import perf_counter_ns
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.connections import Connections, Pipeline
 from kvservice.gateway.connection import Connection
 from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
@@ -105,7 +105,7 @@ class Gate:
                 front.enable_specs(self._level > OLDEST_LEVEL, self._level >= LEVEL_3)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
-            writes, reads, reads_after_writes, served = front.poll(
+            writes, reads, reads_after_writes, scripts, served = front.poll(
                 machine.databases,
                 _front.AT_ONCE if at_once else _front.IN_ROUNDS if in_rounds else _front.NO,
                 may_write,
@@ -122,7 +122,16 @@ class Gate:
                 router.read_after_writes(reads_after_writes)
             if reads is not None:
                 router.read_command_batch(reads)
+            if scripts:
+                self._submit_scripts(scripts)
             self._started_ns = perf_counter_ns()
+
+    def _submit_scripts(self, scripts: list[Pipeline]) -> None:
+        """Submit the scripts that a poll has collected, together as far as possible. Hot path."""
+        connections = self._connections
+        others = scripts if connections.has_other_shards else connections.submit_scripts(scripts, self._started_ns)
+        for session, commands, raw in others:
+            connections.submit(session, commands, raw)
 
     def _count(self) -> None:
         """Add the front's counters to the node's statistics."""

@@ -6,7 +6,7 @@ A node that forwarded a call finds it there when it applies the entry, so it nee
 Layout: a RESP array of REDAN.SENT and a MessagePack map. The map's keys are origins, each identifying one run of a
 node's process. Each value is a flat array with three elements per call: the call's id, the byte offset of its writes
 after the header, and their length. A call with scripts is not logged as its own commands, so its second element is its
-encoded replies, or nil if they are long.
+encoded replies, or nil if they are long. A call that several clients share has an error in place of each long reply.
 
 Guarantees: no command that a client can send begins like an origin header.
 Leaves to the caller: writing headers only once every member can read them (replication/feature_level).

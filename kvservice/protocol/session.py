@@ -53,6 +53,8 @@ class Session:
     """Whether the client can receive push messages at any time."""
     is_connection = False
     """Whether the session is a whole network connection, and not one call on it."""
+    is_shared = False
+    """Whether the session carries the scripts of several connections (dispatch/forwarding/script_batches)."""
     is_tls = False
     """Whether the client is connected over TLS."""
     is_sentinel = False

@@ -19,6 +19,7 @@ from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.script_batches import clients_of
 from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, Overloaded, RedanError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
@@ -93,10 +94,11 @@ class UnroutedCommands:
 
     def _leader_answered(self, session: Session, replies: list[Reply]) -> None:
         """Note the replies of a leader that lacks slots, before they are delivered."""
-        if session.is_closed or session.routing is Routing.LOCAL:
-            return
-        if session.routing is Routing.RELAYED or any(map(self._is_ahead, replies)):
-            self._keep(session).leader_lacks_slots = True
+        is_ahead = any(map(self._is_ahead, replies))
+        for client in clients_of(session):
+            is_kept = client.routing is Routing.RELAYED or (is_ahead and client.routing is Routing.REDIRECTED)
+            if is_kept and not client.is_closed:
+                self._keep(client).leader_lacks_slots = True
 
     def _is_ahead(self, reply: Reply) -> bool:
         """Return whether a reply is Moved for a slot of which this node does not even know that it is to leave."""

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.forwarding.key_uses import record_uses
-from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
+from kvservice.dispatch.forwarding.pending_call import IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
@@ -136,6 +136,7 @@ class RemoteSession(CollectingSession[int]):
         self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)
         self.skips_slow_log = bool(call.flags & SKIPS_SLOW_LOG)
+        self.is_shared = bool(call.flags & IS_SHARED)
         if call.flags & TRACKS_SCRIPTS:
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)

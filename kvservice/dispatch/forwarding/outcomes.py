@@ -20,7 +20,7 @@ from kvservice.dispatch.runner import Runner
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
-from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.session import Session
 from replication.core.messages import Entry, EntryKind
@@ -132,6 +132,8 @@ class SentCalls:
                 waiting.replies = call.with_refusals(replies)
                 # Only the leader knows which keys the scripts have read.
                 waiting.is_in_doubt = waiting.lacks_report = waiting.is_tracked
+                if call.session.is_shared:
+                    waiting.is_in_doubt = any(map(_is_not_kept, replies))
             elif isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
                 waiting.replies = self._run(call)
                 done += length
@@ -157,6 +159,10 @@ class SentCalls:
 def _only_sets(call: Call) -> bool:
     """Return whether a call has plain SETs only, whose reply is known."""
     return call.spec is not None and call.spec.name == "set" and set(map(len, call.commands)) == {3}
+
+
+def _is_not_kept(reply: Reply) -> bool:
+    return type(reply) is ErrorReply and isinstance(reply.cause, LeadershipLost)
 
 
 def _is_whole(waiting: PendingCall, payload: bytes) -> bool:

@@ -25,6 +25,9 @@ SKIPS_SLOW_LOG: Final = 2
 """Bit of ForwardCall.flags: the call is left out of the slow log. An older leader ignores it."""
 TRACKS_SCRIPTS: Final = 4
 """Bit of ForwardCall.flags: the leader is to report the keys that the scripts read. An older leader ignores it."""
+IS_SHARED: Final = 8
+"""Bit of ForwardCall.flags: the commands are from several clients, so the log is to keep each short reply, and an error
+in place of each long one. An older leader keeps them only if they are short together."""
 
 
 class Link(Protocol):
@@ -96,6 +99,8 @@ class PendingCall:
         flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
         if self.is_tracked:
             flags |= TRACKS_SCRIPTS
+        elif session.is_shared:
+            flags |= IS_SHARED
         message = raft_pb2.ForwardCall(
             call_id=call_id, session_id=session.id, db=call.db, commands=self.commands, flags=flags
         )

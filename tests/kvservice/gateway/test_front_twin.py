@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvservice.gateway.gate import is_built
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.encoding import encode_commands, encode_resp2, encode_resp3
 from kvservice.protocol.reply import NULL_ARRAY, OK, PONG, Coordinate, MapReply, PairsReply, SetReply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
@@ -135,6 +135,34 @@ def test_random_traffic_leaves_the_same_log_replies_and_digest(make_node, seed, 
         follower.replay(entry.payload)
         follower.end_entry()
     assert follower.is_equal(front.bench.machine)
+
+
+def run_scripts(node, seed):
+    """Yield the log and the replies after each random script, which may come in pieces and in any session state."""
+    rng, clients = Random(seed), [node.connect() for _ in range(3)]
+    node.ask(clients[0], "ACL SETUSER limited on nopass ~a* +@all")
+    states = ("MULTI", "EXEC", "EXEC", "SELECT 1", "HELLO 3", "AUTH limited x", "RESET", "CLIENT TRACKING ON", "INCR a")
+    bodies = (b"return redis.call('INCR', KEYS[1])", b"return {KEYS[1], false}", b"error('no')", b"0" * 40)
+    for _ in range(300):
+        client = rng.choice(clients)
+        if rng.random() < 0.3:
+            client.send([rng.choice(states).encode().split()])
+        name = rng.choice([b"EVAL", b"eval", b"eval", b"Eval", b"EVALSHA", b"fcall", b"EVAL_RO"])
+        args = [name, rng.choice(bodies), rng.choice([b"1", b"1", b"2"]), rng.choice([b"a", b"b"])]
+        data = encode_commands([args[: rng.choice([2, 4, 4, 4])]] * rng.choice([1, 1, 1, 2]))
+        cut = rng.choice([0, 0, rng.randrange(len(data))])
+        for piece in filter(None, (data[:cut], data[cut:])):
+            client.send_bytes(piece)
+        node.settle()
+        yield node.bench.node.log[-3:], [each.taken() for each in clients]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_scripts_leave_the_same_log_and_replies(make_node, seed):
+    front, python = make_node(has_front=True), make_node(has_front=False)
+    for step, (ours, expected) in enumerate(zip(run_scripts(front, seed), run_scripts(python, seed), strict=True)):
+        assert ours == expected, step
+    assert counted(front) == counted(python)
 
 
 @pytest.mark.parametrize("db", [0, 3])
