@@ -35,6 +35,8 @@ x-settings: &settings
   REDAN_REQUIREPASS_FILE: /run/secrets/password
   REDAN_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
   REDAN_CLUSTER_NAME: compose
+  # The nodes answer as one standalone Redis server. For Redis Cluster clients, use "yes".
+  REDAN_CLUSTER_ENABLED: never
   REDAN_ADMIN_HOSTS: redan-1,redan-2,redan-3
   REDAN_MAXMEMORY: 512mb
   REDAN_SHUTDOWN_DELAY_SECONDS: "2"

@@ -31,6 +31,7 @@ MONITORING = ROOT / "docs" / "monitoring.md"
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 SPAN = re.compile(r"`([^`\n]+)`")
+PYTHON_NAMES = {"redan_client", "redan_testing", "redan_cluster", "redan_single"}
 PYTHON_FILE = re.compile(r"[a-z_/]+\.py")
 
 
@@ -93,6 +94,10 @@ def test_every_link_leads_to_a_file_and_heading_that_is_there(path: Path) -> Non
     assert list(broken_links(path)) == []
 
 
+def test_no_two_headings_of_the_grpc_reference_have_the_same_anchor() -> None:
+    assert len(re.findall(r"^#+ ", prose_of(generate_grpc.PAGE), re.MULTILINE)) == len(anchors_of(generate_grpc.PAGE))
+
+
 def test_a_broken_link_is_found(tmp_path: Path) -> None:
     document = tmp_path / "a.md"
     document.write_text("# One `two`\n[a](#one-two) [b](#three) [c](b.md) [d](a.md#one-two)\n```\n[e](e.md)\n```\n")
@@ -127,7 +132,7 @@ def test_the_monitoring_page_has_every_metric_and_no_other() -> None:
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_metrics_that_documents_name_exist(path: Path) -> None:
     table = first_cells(section_of(MONITORING, "Metrics"))
-    assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - {"redan_client"} <= table
+    assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - PYTHON_NAMES <= table
 
 
 def test_the_tables_of_metrics_and_events_are_what_the_code_says() -> None:

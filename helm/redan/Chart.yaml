@@ -2,8 +2,8 @@ apiVersion: v2
 name: redan
 description: A key-value service with the Redis API and the guarantees of a consensus log
 type: application
-version: 0.1.0
-appVersion: "0.1.0"
+version: 0.2.0
+appVersion: "0.2.0"
 kubeVersion: ">=1.29.0-0"
 keywords: [redis, key-value, raft, grpc, database]
 annotations:
@@ -12,5 +12,5 @@ annotations:
   artifacthub.io/operator: "false"
   artifacthub.io/prerelease: "true"
   artifacthub.io/changes: |
-    - kind: added
-      description: The first chart
+    - kind: changed
+      description: Runs Redan 0.2.0, which has feature level 4

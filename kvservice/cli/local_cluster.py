@@ -90,12 +90,20 @@ class LocalNode:
 
     def is_ready(self) -> bool:
         """Return whether the node's /readyz succeeds."""
+        return self._get("/readyz") is not None
+
+    def is_leader(self) -> bool:
+        """Return whether the node's metrics say that it is the leader."""
+        return re.search(rb"^redan_raft_is_leader 1", self._get("/metrics") or b"", re.MULTILINE) is not None
+
+    def _get(self, path: str) -> bytes | None:
         connection = http.client.HTTPConnection(HOST, self.ports["admin"], timeout=PROBE_SECONDS)
         try:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.read() if response.status == 200 else None
+        except (OSError, http.client.HTTPException):
+            return None
         finally:
             connection.close()
 
@@ -105,6 +113,10 @@ class LocalNode:
             log.seek(max(0, log.seek(0, 2) - LOG_TAIL_BYTES))
             lines = log.read().decode(errors="replace").splitlines()[-5:]
         return [_as_text(line) for line in lines]
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait for the process to exit."""
+        self.wait(monotonic())
 
     def ask_to_stop(self) -> None:
         """Send SIGTERM."""

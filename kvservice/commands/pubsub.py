@@ -50,7 +50,7 @@ command = CommandGroup("pubsub")
     channels=slice(1, 2),
 )  # fmt: skip
 def publish(ctx: Context, args: Args) -> Reply:
-    """Sends a message to a channel."""
+    """Publishes a message to a channel."""
     table, channel = ctx.tables.of(Subscriptions), args[1]
     ctx.publish(CHANNEL, channel, args[2])
     if ctx.on_published is not None:
@@ -69,12 +69,12 @@ def _no_keys(_args: Args) -> Args:
     find_keys=_no_keys, slot_keys=lambda args: args[1:2], access="write", channels=slice(1, 2),
 )  # fmt: skip
 def spublish(ctx: Context, args: Args) -> Reply:
-    """Sends a message to a channel of a shard."""
+    """Publishes a message to a shard channel."""
     ctx.publish(SHARD, args[1], args[2])
     return ctx.tables.of(Subscriptions).totals.get(SHARD + args[1], 0)
 
 
-command.container("pubsub", "Tells about channels and their subscribers.", HELP_LINES, since="2.8.0")
+command.container("pubsub", "Commands that describe channels and their subscribers.", HELP_LINES, since="2.8.0")
 
 
 def _channels(ctx: Context, args: Args, kind: bytes) -> Reply:

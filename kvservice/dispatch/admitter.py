@@ -70,6 +70,8 @@ class Admitter:
         if spec is None:
             error = unknown_command(args)
         else:
+            if spec.runs_as:
+                spec, args = replica.table.by_name[spec.runs_as], [spec.runs_as, *args[1:]]
             try:
                 # A subcommand is counted, and checked, by its own spec.
                 if spec.subcommands and len(args) > 1:

@@ -15,11 +15,12 @@ from collections.abc import AsyncGenerator, Iterator
 from functools import partial
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import aiofiles
 import google_crc32c
 
+from kvservice.backup.own_snapshot import new_snapshot, readable_index, serving_node, wait_for_index
 from kvservice.commands.internal.backups import BEGIN, RECORD
 from kvservice.commands.internal.shard_copies import ADOPT
 from kvservice.errors import Loading, NoPermission, RequestError
@@ -27,19 +28,15 @@ from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.status import InvalidField
-from kvservice.node.starting import StartingNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.shard_plan import HOME, Plan
 from kvservice.state_machine.tables.shards import ShardTable
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
-from persistence.snapshot import SnapshotReader, list_snapshots, snapshot_path
+from persistence.snapshot import SnapshotReader, snapshot_path
 from redan.backup.v1 import backup_pb2
 from replication.core.messages import Entry
-
-if TYPE_CHECKING:
-    from replication.node import Node
 
 PIECE_BYTES_MAX: Final = 1 << 20
 """Copying this much into a message blocks the event loop for less than a millisecond."""
@@ -47,7 +44,6 @@ ENTRIES_MAX: Final = 500
 """Entries per log read. Their metadata takes at most 24 KiB, under half of the smallest grpc_max_message_bytes."""
 TARGET_CHARACTERS_MAX: Final = 1024
 PROGRESS_SECONDS: Final = 0.5
-POLL_SECONDS: Final = 0.005
 
 
 class NotKept(RequestError):  # noqa: N818 - named like the other errors
@@ -76,7 +72,7 @@ class BackupService:
         self, request: backup_pb2.ReadShardsRequest, context: CallContext
     ) -> backup_pb2.ReadShardsResponse:
         """Return the plan and the addresses of the shards."""
-        self._node()
+        serving_node(self._replica)
         table, shard_map = self._replica.machine.tables.of(ShardTable), self._replica.this_node.shard_map
         if table.plan is None and self._backend.config.shard != HOME:
             raise Loading
@@ -125,7 +121,7 @@ class BackupService:
         if request.offset > request.resume.size_bytes:
             raise InvalidField("offset", "is behind the end of the file that is resumed")
         # Raises Loading: a node that is still loading may not know its ACL users yet.
-        self._node()
+        serving_node(self._replica)
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._backend.header())
         preparing = asyncio.ensure_future(self._prepare(request))
         try:
@@ -151,7 +147,7 @@ class BackupService:
         self._authorize(context)
         if not request.first_index:
             raise InvalidField("first_index", "must be at least 1")
-        index, last_index = request.first_index, self._readable_index()
+        index, last_index = request.first_index, readable_index(self._replica)
         while index <= last_index:
             entries = await self._read(index, min(last_index, index + ENTRIES_MAX - 1))
             index += len(entries)
@@ -169,20 +165,6 @@ class BackupService:
     def _piece_bytes(self) -> int:
         return min(PIECE_BYTES_MAX, self._backend.config.grpc_max_message_bytes // 2)
 
-    def _node(self) -> Node:
-        """Return the Raft node. Raise Loading while the state is being restored, and Diverged if it has diverged."""
-        node = self._replica.node
-        if isinstance(node, StartingNode) or node.is_restoring or not node.is_replayed:
-            raise Loading
-        if (refusal := self._replica.divergence.refusal) is not None:
-            raise type(refusal)
-        return node
-
-    def _readable_index(self) -> int:
-        """Return the last index that is both applied and on this node's disk; a majority may commit it sooner."""
-        log = self._node().raft.log
-        return min(log.applied, log.durable)
-
     async def _write(self, context: CallContext, args: Args) -> Reply:
         reply = await self._backend.one(context, 0, args)
         if isinstance(reply, ErrorReply):
@@ -193,13 +175,12 @@ class BackupService:
         """Run a command that answers its index, and wait until this node has applied it."""
         index = await self._write(context, args)
         assert isinstance(index, int)
-        while self._readable_index() < index:  # noqa: ASYNC110 - the Raft core has no event for this
-            await asyncio.sleep(POLL_SECONDS)
+        await wait_for_index(self._replica, index)
         return index
 
     async def _read(self, first_index: int, last_index: int) -> list[Entry]:
         results: asyncio.Queue[list[Entry] | StorageError] = asyncio.Queue(1)
-        self._node().reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
+        serving_node(self._replica).reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
         found = await results.get()
         if isinstance(found, StorageError):
             raise NotKept(f"entry {first_index} can no longer be read from the log")
@@ -207,26 +188,14 @@ class BackupService:
 
     async def _prepare(self, request: backup_pb2.ReadSnapshotRequest) -> tuple[Path, backup_pb2.SnapshotFile]:
         """Return the verified file that a request asks for. Raise StorageError, OSError, RedanError."""
-        directory = self._backend.config.data_dir / "snapshots"
         if request.HasField("resume"):
-            path = snapshot_path(directory, request.resume.index, request.resume.term)
+            path = snapshot_path(self._backend.config.data_dir / "snapshots", request.resume.index, request.resume.term)
         else:
-            await self._take_snapshot()
-            path = (await asyncio.to_thread(list_snapshots, directory, RealDisk()))[0].path
+            path = await new_snapshot(self._replica)
         described = await asyncio.to_thread(_describe, path)
         if request.HasField("resume") and described != request.resume:
             raise NotKept("this node's snapshot of that entry is another file")
         return path, described
-
-    async def _take_snapshot(self) -> None:
-        this_node = self._replica.this_node
-        while this_node.snapshots.in_progress:  # noqa: ASYNC110 - a running snapshot always ends
-            await asyncio.sleep(POLL_SECONDS)
-        self._node()
-        replies: asyncio.Queue[Reply] = asyncio.Queue(1)
-        this_node.save().then(replies.put_nowait)
-        if isinstance(reply := await replies.get(), ErrorReply):
-            raise reply.cause
 
 
 def _slot_ranges(table: ShardTable) -> Iterator[backup_pb2.SlotRange]:

@@ -396,10 +396,25 @@ def _describe_reflection_v1() -> None:
     descriptor_pool.Default().AddSerializedFile(v1.SerializeToString())
 
 
+class _PoolWithMethods:
+    """The default descriptor pool, which does not find a method by its full name, as `grpcurl describe` asks."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(descriptor_pool.Default(), name)
+
+    def FindFileContainingSymbol(self, symbol: str) -> Any:  # noqa: N802 - the pool's name
+        """Return the descriptor of the file that defines a symbol. Raise KeyError."""
+        pool = descriptor_pool.Default()
+        try:
+            return pool.FindFileContainingSymbol(symbol)
+        except KeyError:
+            return pool.FindMethodByName(symbol).containing_service.file
+
+
 def _register_reflection(server: grpc.aio.Server, names: list[str]) -> None:
     """Add reflection under both of its names: v1 has the messages of v1alpha, and new clients ask for v1 only."""
     _describe_reflection_v1()
-    servicer = reflection.aio.ReflectionServicer([*names, reflection.SERVICE_NAME, REFLECTION_V1])
+    servicer = reflection.aio.ReflectionServicer([*names, reflection.SERVICE_NAME, REFLECTION_V1], _PoolWithMethods())
     for name in (reflection.SERVICE_NAME, REFLECTION_V1):
         handler = grpc.stream_stream_rpc_method_handler(
             servicer.ServerReflectionInfo,

@@ -20,7 +20,6 @@ from tempfile import TemporaryFile, mkstemp
 from typing import Final
 
 import aiofiles
-import zstandard
 
 from kvservice.backup.errors import BackupError, MixedEndpointsError
 from kvservice.backup.shard_sources import ShardSources, plan_of
@@ -28,14 +27,13 @@ from kvservice.backup.source import Source
 from kvservice.commands.internal.shard_copies import MOVING
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
-from kvservice.migration.rdb_writer import Format, RdbWriter
+from kvservice.migration.rdb_writer import Format, RdbWriter, converted
 from kvservice.migration.shard_targets import Layout, holding, layout_of
 from kvservice.migration.target import Target
 from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
 from kvservice.state_machine.shard_plan import HOME
 from persistence.portable import sync_file
 from persistence.snapshot_copy import SnapshotParser
-from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD
 
 LOADED_BY: Final = {
     REDIS_7_4: "hash fields expire, so only Redis 7.4 and later load it; for Valkey, use --for valkey or --aof",
@@ -135,10 +133,8 @@ async def _convert(
                     advance = stack.enter_context(display.bar("exporting", item.size_bytes))
                 else:
                     try:
-                        for header, stored in parser.feed(item):
-                            if header.kind != KIND_FOOTER:
-                                chunk = zstandard.decompress(stored) if header.kind == KIND_ZSTD else stored
-                                await write(writer.convert(chunk))
+                        for content in converted(parser.feed(item), writer):
+                            await write(content)
                     except ValueError as error:
                         raise MigrationError(f"{source.endpoint}: its snapshot cannot be read: {error}") from None
                     advance(len(item))

@@ -38,6 +38,10 @@ NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
     "`redan ctl shard add`"
 )
+CLUSTER_MODE: Final = (
+    "warning: the nodes present themselves as a Redis Cluster, so some clients will use only database 0 and refuse "
+    "keys in different slots; for the programs of a standalone server, set cluster_enabled = never on every node"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +63,8 @@ class Importer:
             with self.display.bar("checking", size_bytes) as advance:
                 replays = list in {type(part) for files in sources for part in files.read(advance)}
             layout = self._check_cluster(replays=replays)
+            if len(sources) == 1:
+                self._warn_of_cluster_mode()
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
                 with self.display.bar("checking the slots", size_bytes) as advance:
                     slots = check_slots(sources, advance, replays=replays)
@@ -86,6 +92,8 @@ class Importer:
         layout = self._check_cluster(replays=follows, follows=follows)
         with _naming(source), closing(Replica(source, self.display)) as replica, ExitStack() as stack:
             replica.begin()
+            if not replica.is_of_cluster:
+                self._warn_of_cluster_mode()
             if self.flushes and any(self._content()):
                 parts = replica.checked_snapshot(stack.enter_context(TemporaryFile(prefix="redan-import-")))
             else:
@@ -135,6 +143,12 @@ class Importer:
                     "change or remove what it has; --flush empties it first"
                 )
         return layout
+
+    def _warn_of_cluster_mode(self) -> None:
+        """Warn that the programs of a standalone server will meet a Redis Cluster. A user without INFO is not told."""
+        with suppress(RedanError):
+            if b"cluster_enabled:1" in self.target.execute("INFO", "cluster"):
+                self.display.say(CLUSTER_MODE)
 
     def _content(self) -> tuple[int, int]:
         """Return how many keys and libraries the cluster has."""

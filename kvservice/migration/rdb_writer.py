@@ -14,11 +14,13 @@ Leaves to the caller: writing ``header`` again at the end, because the version i
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
+
+import zstandard
 
 from kvservice.commands.generic.dump import CRC_64, crc64
 from kvservice.commands.internal.held_deadlines import held_ranks, release_fields, released
@@ -39,6 +41,7 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from kvservice.structures import Collection, ExpiringHash, Stream
+from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD, ChunkHeader
 
 _LIMITS: Final = ClusterSettings().thresholds
 STREAM_LOSS: Final = (
@@ -185,3 +188,10 @@ class RdbWriter:
         self._checksum = crc64(content, self._checksum)
         self._size_bytes += len(content)
         return content
+
+
+def converted(chunks: Iterable[tuple[ChunkHeader, bytes]], writer: RdbWriter) -> Iterator[bytes]:
+    """Yield the bytes of the file for the next chunks of a snapshot, as its file stores them."""
+    for header, stored in chunks:
+        if header.kind != KIND_FOOTER:
+            yield writer.convert(zstandard.decompress(stored) if header.kind == KIND_ZSTD else stored)

@@ -59,6 +59,7 @@ class Replica:
         """The source's change count at the last INFO poll during the cutover."""
         self._has_caught_up = self._has_warned = self._is_done = self._has_named_failover = False
         self._has_real_replica = False
+        self.is_of_cluster = False
         self.is_switching = False
         """Set by the caller to request the cutover, possibly from a signal handler."""
 
@@ -71,7 +72,8 @@ class Replica:
         fields = self._source.info()
         if "redan_version" in fields:
             raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
-        if fields.get("cluster_enabled") == "1":
+        self.is_of_cluster = fields.get("cluster_enabled") == "1"
+        if self.is_of_cluster:
             with closing(Link(self._source)) as link:
                 if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
                     raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")

@@ -97,6 +97,8 @@ class ThisNode:
         """
         self.shutdown: Callable[[], None] = lambda: None
         """Begins a graceful shutdown."""
+        self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
+        """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
         """Called with the names of the settings that have changed."""
         self.cluster_settings = machine.context.tables.of(ClusterSettings)
@@ -186,3 +188,7 @@ class ThisNode:
         for session in list(self.sessions.values()):
             if session.awaited is not None and session.last_command != "shutdown":
                 session.awaited.resolve(ErrorReply(ShuttingDown()))
+
+
+def _refuse_rdb(_session: Session) -> Pending:
+    raise Loading

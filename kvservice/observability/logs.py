@@ -45,6 +45,11 @@ class Event(StrEnum):
         return event
 
     NODE_STARTING = "node_starting", "The process has read its settings and is starting."
+    CLUSTER_MODE_NOT_CHOSEN = (
+        "cluster_mode_not_chosen",
+        "`cluster_enabled` has no value, so these nodes [present themselves as a Redis "
+        "Cluster](cluster.md#what-clients-see). Some programs then use only database 0, or stall after a failover.",
+    )
     COMPILED_MODULES_MISSING = (
         "compiled_modules_missing",
         "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "

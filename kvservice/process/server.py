@@ -39,6 +39,7 @@ from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.node.acl.file import BadUserFile
+from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
 from kvservice.observability import allocator
@@ -51,6 +52,7 @@ from kvservice.process.defects import watch_loop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
 from kvservice.process.planes import Planes
+from kvservice.process.rdb_sender import RdbSender
 from kvservice.process.user_files import UserFiles
 from kvservice.process.value_limit import ValueLimit
 from kvservice.protocol.table import CommandSpec
@@ -240,6 +242,7 @@ class Server:
 
     def _ready(self) -> None:
         self.replica.status.refusal = self.group.refusal
+        self.replica.this_node.send_rdb = RdbSender(self.replica).send
         limit = MemoryLimit(self.replica)
         value_limit = ValueLimit(self.config, self.replica)
         value_limit.check()
@@ -289,6 +292,9 @@ class Server:
         node = self.replica.node
         keys = sum(database.key_count for database in self.machine.databases)
         log.info(Event.NODE_READY, term=node.term, index=node.applied_index, leader=node.leader_id, keys=keys)
+        if "cluster_enabled" not in self.config.model_fields_set and is_clustered(self.replica.this_node):
+            advice = "set cluster_enabled = never for ordinary Redis clients, or yes for Redis Cluster clients"
+            log.warning(Event.CLUSTER_MODE_NOT_CHOSEN, advice=advice)
 
     def _tidy_orders(self) -> None:
         self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())

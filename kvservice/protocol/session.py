@@ -59,6 +59,8 @@ class Session:
     """Whether the client is connected over TLS."""
     is_sentinel = False
     """Whether the client is connected to ``sentinel_addr``."""
+    wants_only_rdb = False
+    """Whether the client has said that its SYNC is for a copy of the data, and not to become a replica."""
     is_early = False
     """Whether the client connected without a password before the node had caught up (node/acl/users)."""
     kind = "normal"

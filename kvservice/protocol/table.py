@@ -192,6 +192,8 @@ class CommandSpec:
     find_level: Callable[[Args], int] | None = None
     """Returns the feature level that the arguments need, if that can be higher than ``level``. It raises nothing.
     It only gives clients a clear refusal: the command's function must check ``ctx.tables.level`` too."""
+    runs_as: bytes = b""
+    """The command into which admission turns it, so that the log has only that name."""
     counts_as: CommandSpec | None = None
     """For an internal command: the public command under which the statistics count it."""
     level: int = OLDEST_LEVEL

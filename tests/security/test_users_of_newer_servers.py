@@ -13,6 +13,7 @@ from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import NEWER_SERVERS, Oracle, Server
 from tests.harness.resp2 import bulk_of, parts_of
+from tests.kvservice.fake_node import Bench
 
 OK = b"+OK\r\n"
 
@@ -30,6 +31,15 @@ def test_rules_about_what_redan_lacks_change_nothing() -> None:
 def test_a_rule_that_may_have_been_meant_to_deny_something_is_refused(rule: str) -> None:
     with pytest.raises(BadUserFile, match="file:1: "):
         rules(f"on ~* +@all {rule}")
+
+
+def test_setuser_accepts_alldbs_and_explains_that_it_cannot_limit_databases():
+    bench = Bench()
+    peer = bench.peer()
+    bench.run(peer, "ACL SETUSER app on nopass ~* alldbs +@all (ALLDBS +get)")
+    assert b"user app on nopass ~* resetchannels +@all (resetchannels -@all +get)" in bench.run(peer, "ACL LIST")[0]
+    for rule in ("db=1", "resetdbs"):
+        assert "cannot be limited to databases" in bench.run(peer, f"ACL SETUSER app {rule}")[0].cause.text
 
 
 @pytest.mark.tools

@@ -111,6 +111,7 @@ class Options(Fields, total=False):
     find_level: Callable[[Args], int]
     blocking: Blocking
     access: str
+    runs_as: bytes
     is_script: bool
     has_key_patterns: bool
     channels: slice

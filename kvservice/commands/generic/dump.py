@@ -175,7 +175,7 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
     tips="nondeterministic_output", begin=begin_dump, begins_from=2,
 )  # fmt: skip
 def dump(ctx: Context, args: Args) -> Reply:
-    """Answers a value as bytes that RESTORE takes."""
+    """Returns a value in the serialized form that RESTORE accepts."""
     value = ctx.db.get(args[1])
     if value is None:
         ctx.missed(args[1])
@@ -236,7 +236,7 @@ class RestoreOptions:
     sizes_after=extending(_length_unpacked), touches_keys=False,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Reply:
-    """Stores a value from the bytes of DUMP."""
+    """Creates a key from the output of DUMP."""
     key, db, now_ms = args[1], ctx.db, ctx.clock.now_ms
     options = RestoreOptions(args)
     if not options.replaces and db.get(key) is not None:

@@ -81,28 +81,29 @@ def _allowed(conditions: frozenset[bytes], current_ms: int | None, expiry_ms: in
 
 command.add(
     expirer("expire", 1000, True), "expire key:0 seconds:integer [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="1.0.0", level=1, keeps_values=True, summary="Lets a key live for some seconds.",
+    keys="RW update", since="1.0.0", level=1, keeps_values=True, summary="Sets the TTL of a key in seconds.",
 )  # fmt: skip
 command.add(
     expirer("pexpire", 1, True), "pexpire key:0 milliseconds:integer [condition<NX | XX | GT | LT>@7.0.0]",
     "write fast", keys="RW update", since="2.6.0", level=1,
-    keeps_values=True, summary="Lets a key live for some milliseconds.",
+    keeps_values=True, summary="Sets the TTL of a key in milliseconds.",
 )  # fmt: skip
 command.add(
     expirer("expireat", 1000, False), "expireat key:0 unix-time-seconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]",
     "write fast", keys="RW update", since="1.2.0", level=1,
-    keeps_values=True, summary="Lets a key live until a second.",
+    keeps_values=True, summary="Makes a key expire at a Unix time in seconds.",
 )  # fmt: skip
 command.add(
     expirer("pexpireat", 1, False),
     "pexpireat key:0 unix-time-milliseconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="2.6.0", level=1, keeps_values=True, summary="Lets a key live until a millisecond.",
+    keys="RW update", since="2.6.0", level=1, keeps_values=True,
+    summary="Makes a key expire at a Unix time in milliseconds.",
 )  # fmt: skip
 
 
 @command("persist key:0", "write fast", keys="RW update", since="2.2.0", level=1, keeps_values=True)
 def persist(ctx: Context, args: Args) -> Reply:
-    """Takes the deadline of a key away."""
+    """Removes the expiry time of a key."""
     if not ctx.db.persist(args[1]):
         return 0
     if ctx.on_event is not None:
@@ -132,7 +133,7 @@ def _seconds(time_ms: int) -> int:
 
 command.add(
     expiry_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
-    tips="nondeterministic_output", touches_keys=False, summary="Tells how many seconds a key has left.",
+    tips="nondeterministic_output", touches_keys=False, summary="Returns the TTL of a key in seconds.",
 )  # fmt: skip
 
 
@@ -142,13 +143,13 @@ def _milliseconds(time_ms: int) -> int:
 
 command.add(
     expiry_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
-    tips="nondeterministic_output", touches_keys=False, summary="Tells how many ms a key has left.",
+    tips="nondeterministic_output", touches_keys=False, summary="Returns the TTL of a key in milliseconds.",
 )  # fmt: skip
 command.add(
     expiry_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,
-    touches_keys=False, summary="Tells the deadline of a key in s.",
+    touches_keys=False, summary="Returns when a key expires, as a Unix time in seconds.",
 )  # fmt: skip
 command.add(
     expiry_reader(_milliseconds, False), "pexpiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
-    level=1, touches_keys=False, summary="Tells the deadline of a key in ms.",
+    level=1, touches_keys=False, summary="Returns when a key expires, as a Unix time in milliseconds.",
 )  # fmt: skip

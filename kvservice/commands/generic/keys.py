@@ -91,7 +91,7 @@ def _delete_and_notify(ctx: Context, keys: Args, on_event: Callable[[bytes, byte
     touches_keys=False,
 )  # fmt: skip
 def exists(ctx: Context, args: Args) -> Reply:
-    """Counts which of the keys exist.
+    """Counts how many of the given keys exist.
 
     A key counts as often as it is named.
     """
@@ -107,7 +107,7 @@ def exists(ctx: Context, args: Args) -> Reply:
 
 @command("type key:0", "readonly fast", keys="RO", since="1.0.0", level=1, touches_keys=False)
 def type_(ctx: Context, args: Args) -> Reply:
-    """Tells the type of the value at a key."""
+    """Returns the type of the value at a key."""
     value = ctx.db.get(args[1])
     if value is None:
         ctx.missed(args[1])
@@ -119,7 +119,7 @@ def type_(ctx: Context, args: Args) -> Reply:
 command.add(
     exists, "touch key:0+", "readonly fast", keys="RO", since="3.2.1", level=1, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,
-    summary="Marks keys as used now, and counts them.",
+    summary="Updates the last access time of keys, and counts those that exist.",
 )  # fmt: skip
 
 
@@ -132,7 +132,7 @@ command.add(
     tips="request_policy:all_shards nondeterministic_output",
 )
 def random_key(ctx: Context, _args: Args) -> Reply:
-    """Draws a key at random."""
+    """Returns a random key."""
     db = ctx.db
     for _ in range(RANDOM_TRIES_MAX):
         drawn = draw_key(db.values, ctx.read_random_source.randrange)
@@ -146,7 +146,7 @@ def random_key(ctx: Context, _args: Args) -> Reply:
     sizes_after=renaming,
 )  # fmt: skip
 def rename(ctx: Context, args: Args) -> Reply:
-    """Gives a key another name."""
+    """Renames a key."""
     value = _existing(ctx, args[1])
     if args[1] != args[2]:
         _move(ctx.db, args[1], ctx.db, args[2], value)
@@ -159,7 +159,7 @@ def rename(ctx: Context, args: Args) -> Reply:
     sizes_after=renaming,
 )  # fmt: skip
 def rename_if_absent(ctx: Context, args: Args) -> Reply:
-    """Gives a key another name if it is free."""
+    """Renames a key if the new name does not exist."""
     value = _existing(ctx, args[1])
     if args[1] == args[2] or ctx.db.get(args[2]) is not None:
         return 0
@@ -292,7 +292,7 @@ def db_size(ctx: Context, _args: Args) -> Reply:
     categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush_db(ctx: Context, args: Args) -> Reply:
-    """Drops all keys of the database."""
+    """Removes all keys of the database."""
     _check_flush_mode(args)
     check_no_moves(ctx.tables.of(ShardTable), "FLUSHDB")
     ctx.db.flush()
@@ -304,7 +304,7 @@ def flush_db(ctx: Context, args: Args) -> Reply:
     categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush_all(ctx: Context, args: Args) -> Reply:
-    """Drops all keys of all databases."""
+    """Removes all keys of all databases."""
     _check_flush_mode(args)
     check_no_moves(ctx.tables.of(ShardTable), "FLUSHALL")
     for db in ctx.databases:

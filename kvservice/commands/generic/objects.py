@@ -40,7 +40,7 @@ REFCOUNT <key>
 
 command = CommandGroup("generic")
 
-command.container("object", "Holds the commands that show a value's inside.", HELP_LINES, since="2.2.3", has_key=True)
+command.container("object", "Commands that show the internals of a value.", HELP_LINES, since="2.2.3", has_key=True)
 
 
 @command(
@@ -48,7 +48,7 @@ command.container("object", "Holds the commands that show a value's inside.", HE
     touches_keys=False,
 )  # fmt: skip
 def encoding(ctx: Context, args: Args) -> Reply:
-    """Names the inner form of a value."""
+    """Returns the internal encoding of a value."""
     value = _read(ctx, args[2])
     return None if value is None else type_of(value).encoding(value)
 
@@ -73,7 +73,7 @@ def references_of(value: Value) -> int:
     touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def frequency(ctx: Context, args: Args) -> Reply:
-    """Tells how often a key is used."""
+    """Returns the access counter of a key under an LFU policy."""
     db = ctx.db
     if _read(ctx, args[2]) is None:
         return None
@@ -87,7 +87,7 @@ def frequency(ctx: Context, args: Args) -> Reply:
     touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def idle_seconds(ctx: Context, args: Args) -> Reply:
-    """Tells how long ago a key was used."""
+    """Returns the seconds since a key was last used."""
     db = ctx.db
     if _read(ctx, args[2]) is None:
         return None

@@ -159,7 +159,7 @@ def begin_scan(ctx: Context, args: Args) -> Walk | None:
     begin=begin_scan,
 )  # fmt: skip
 def scan(ctx: Context, args: Args) -> Reply:
-    """Walks the keys of a database, some a call."""
+    """Returns one page of keys and a cursor for the next."""
     return _scan(ctx, args, SLOTS, CURSOR_MAX)
 
 

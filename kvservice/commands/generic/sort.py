@@ -336,7 +336,7 @@ def _slot_keys_of(args: Args) -> Sequence[bytes]:
     slot_keys=_slot_keys_of,
 )  # fmt: skip
 def sort(ctx: Context, args: Args) -> Reply:
-    """Sorts a list, set or sorted set, and may store it."""
+    """Sorts a list, set or sorted set, and optionally stores the result."""
     return _sorted(ctx, args, may_store=True)
 
 

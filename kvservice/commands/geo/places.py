@@ -65,7 +65,7 @@ def distance_reply(distance: float) -> bytes:
     complexity="O(M*log(N)) where M is the number of members named and N that of all",
 )  # fmt: skip
 def geoadd(ctx: Context, args: Args) -> Reply:
-    """Adds members with their places."""
+    """Adds members with their coordinates."""
     first = 2
     while first < len(args) and args[first].upper() in ADDING:
         first += 1
@@ -83,7 +83,7 @@ def geoadd(ctx: Context, args: Args) -> Reply:
     sliced=True,
 )  # fmt: skip
 def geopos(ctx: Context, args: Args) -> Reply:
-    """Answers the places of members."""
+    """Returns the coordinates of members."""
     return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _places_of)
 
 
@@ -96,7 +96,7 @@ def _places_of(members: SortedSet, names: Args) -> list[Reply]:
     sliced=True,
 )  # fmt: skip
 def geohash(ctx: Context, args: Args) -> Reply:
-    """Answers the geohashes of members."""
+    """Returns the geohashes of members."""
     return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _geohashes_of)
 
 
@@ -106,7 +106,7 @@ def _geohashes_of(members: SortedSet, names: Args) -> list[Reply]:
 
 @command("geodist key:0 member1 member2 [unit<M | KM | FT | MI>]", "readonly", keys="RO access", since="3.2.0", level=2)
 def geodist(ctx: Context, args: Args) -> Reply:
-    """Answers the distance between two members."""
+    """Returns the distance between two members."""
     if len(args) > 5:
         raise RequestError(SYNTAX_ERROR)
     unit_m = unit_in(args[4]) if len(args) == 5 else 1.0

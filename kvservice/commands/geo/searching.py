@@ -281,7 +281,7 @@ def _match_reply(found: Found, query: _Query) -> Reply:
     keys="RO access", since="6.2.0", level=2, complexity=_AROUND, sliced=True,
 )  # fmt: skip
 def geosearch(ctx: Context, args: Args) -> Reply:
-    """Answers the members in a circle or box."""
+    """Returns the members within a circle or box."""
     members = read(ctx, args[1], SortedSet)
     query = _GeosearchQuery(args[0], members, may_store=False)
     query.take_options(args, 2)
@@ -334,14 +334,14 @@ command.add(
     "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]",
     "write denyoom", keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of,
     makes_collection=True, copies_to=1, more_keys=(KeysAfter("STORE", 6), KeysAfter("STOREDIST", 6)),
-    summary="Answers or stores the members in a circle (GEOSEARCH's old form).",
+    summary="Returns or stores the members within a circle (GEOSEARCH's old form).",
 )  # fmt: skip
 command.add(
     _around_place(False),
     "georadius_ro key:0 longitude:double latitude:double radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] "
     "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>]", "readonly", keys="RO access",
     since="3.2.10", level=2, complexity=_AROUND, sliced=True,
-    summary="Answers the members in a circle (GEOSEARCH's old form).",
+    summary="Returns the members within a circle (GEOSEARCH's old form).",
 )  # fmt: skip
 
 
@@ -366,11 +366,11 @@ command.add(
     "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]", "write denyoom",
     keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of, makes_collection=True,
     copies_to=1, more_keys=(KeysAfter("STORE", 5), KeysAfter("STOREDIST", 5)),
-    summary="Answers or stores the members around one of them (GEOSEARCH's old form).",
+    summary="Returns or stores the members near a member (GEOSEARCH's old form).",
 )  # fmt: skip
 command.add(
     _around_member(False),
     "georadiusbymember_ro key:0 member radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
     "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>]", "readonly", keys="RO access", since="3.2.10", level=2,
-    complexity=_AROUND, sliced=True, summary="Answers the members around one of them (GEOSEARCH's old form).",
+    complexity=_AROUND, sliced=True, summary="Returns the members near a member (GEOSEARCH's old form).",
 )  # fmt: skip

@@ -121,12 +121,12 @@ def _expiring(unit: bytes) -> Run:
 
 
 for _name, _time, _unit, _summary in (
-    ("hexpire", "seconds:integer", b"EX", "Lets fields of a hash expire after some seconds."),
-    ("hpexpire", "milliseconds:integer", b"PX", "Lets fields of a hash expire after some milliseconds."),
-    ("hexpireat", "unix-time-seconds:unix-time", b"EXAT", "Lets fields of a hash expire at a Unix time in seconds."),
+    ("hexpire", "seconds:integer", b"EX", "Sets the TTL of hash fields in seconds."),
+    ("hpexpire", "milliseconds:integer", b"PX", "Sets the TTL of hash fields in milliseconds."),
+    ("hexpireat", "unix-time-seconds:unix-time", b"EXAT", "Makes hash fields expire at a Unix time in seconds."),
     (
         "hpexpireat", "unix-time-milliseconds:unix-time", b"PXAT",
-        "Lets fields of a hash expire at a Unix time in milliseconds.",
+        "Makes hash fields expire at a Unix time in milliseconds.",
     ),
 ):  # fmt: skip
     command.add(
@@ -169,10 +169,10 @@ def _reading_deadlines(unit_ms: int, *, is_relative: bool) -> Run:
 
 
 for _name, _unit_ms, _is_relative, _summary in (
-    ("httl", 1000, True, "Answers the seconds that fields of a hash have left."),
-    ("hpttl", 1, True, "Answers the milliseconds that fields of a hash have left."),
-    ("hexpiretime", 1000, False, "Answers when fields of a hash expire, as a Unix time in seconds."),
-    ("hpexpiretime", 1, False, "Answers when fields of a hash expire, as a Unix time in milliseconds."),
+    ("httl", 1000, True, "Returns the TTL of hash fields in seconds."),
+    ("hpttl", 1, True, "Returns the TTL of hash fields in milliseconds."),
+    ("hexpiretime", 1000, False, "Returns when hash fields expire, as a Unix time in seconds."),
+    ("hpexpiretime", 1, False, "Returns when hash fields expire, as a Unix time in milliseconds."),
 ):
     command.add(
         _reading_deadlines(_unit_ms, is_relative=_is_relative), f"{_name} key:0 {_FIELDS}", "readonly fast",
@@ -193,7 +193,7 @@ def _size_of(values: Iterable[bytes | None]) -> int:
     level=3, complexity=OF_NAMED,
 )  # fmt: skip
 def hgetex(ctx: Context, args: Args) -> Reply:
-    """Answers the values of fields of a hash, and sets or removes their expiry times."""
+    """Returns the values of hash fields, and sets or removes their expiry times."""
     key = args[1]
     fields = opened_hash(ctx, key)
     options = FieldOptions(ctx, args, is_set=False)
@@ -240,7 +240,7 @@ def hsetex(ctx: Context, args: Args) -> Reply:
 
 @command(f"hgetdel key:0 {_FIELDS}", "write fast", keys="RW access delete", since="8.0.0", level=3, complexity=OF_NAMED)
 def hgetdel(ctx: Context, args: Args) -> Reply:
-    """Answers the values of fields of a hash, and removes the fields."""
+    """Returns the values of hash fields, and removes the fields."""
     fields = opened_hash(ctx, args[1])
     names = only_fields(args)
     fields = without_expired(ctx, args[1], fields, names)

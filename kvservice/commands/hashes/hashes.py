@@ -84,14 +84,14 @@ def hmset(ctx: Context, args: Args) -> Reply:
 
 @command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0", level=2)
 def hsetnx(ctx: Context, args: Args) -> Reply:
-    """Sets a field of a hash if it is not there."""
+    """Sets a field of a hash if it does not exist."""
     fields = opened_hash(ctx, args[1])
     return 0 if visible(ctx, fields).get(args[2]) is not None else store(ctx, fields, args)
 
 
 @command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0", level=2)
 def hincrby(ctx: Context, args: Args) -> Reply:
-    """Adds a number to the integer of a field."""
+    """Adds a number to the integer in a field of a hash."""
     amount = integer(args[3])
     fields = opened_hash(ctx, args[1])
     text = visible(ctx, fields).get(args[2])
@@ -106,7 +106,7 @@ def hincrby(ctx: Context, args: Args) -> Reply:
     "hincrbyfloat key:0 field increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=2
 )
 def hincrbyfloat(ctx: Context, args: Args) -> Reply:
-    """Adds a fraction to the number of a field.
+    """Adds a floating-point number to the number in a field.
 
     The sum is stored and returned as a string.
     """
@@ -148,7 +148,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
 
 @command("hget key:0 field", "readonly fast", keys="RO access", since="2.0.0", level=2)
 def hget(ctx: Context, args: Args) -> Reply:
-    """Answers the value of a field of a hash."""
+    """Returns the value of a field of a hash."""
     fields = read(ctx, args[1], Hash)
     return None if fields is None else fields.get(args[2])
 
@@ -157,7 +157,7 @@ def hget(ctx: Context, args: Args) -> Reply:
     "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=OF_NAMED, sliced=True
 )
 def hmget(ctx: Context, args: Args) -> Reply:
-    """Answers the values of several fields."""
+    """Returns the values of several fields of a hash."""
     fields = read(ctx, args[1], Hash)
     return [None] * (len(args) - 2) if fields is None else of_named(fields, args, _values_of)
 
@@ -171,14 +171,14 @@ def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
 
 @command("hexists key:0 field", "readonly fast", keys="RO", since="2.0.0", level=2)
 def hexists(ctx: Context, args: Args) -> Reply:
-    """Tells whether a hash has a field."""
+    """Returns whether a hash has a field."""
     fields = read(ctx, args[1], Hash)
     return int(fields is not None and fields.get(args[2]) is not None)
 
 
 @command("hstrlen key:0 field", "readonly fast", keys="RO", since="3.2.0", level=2)
 def hstrlen(ctx: Context, args: Args) -> Reply:
-    """Answers the length of a field's value in bytes."""
+    """Returns the length of a field's value in bytes."""
     fields = read(ctx, args[1], Hash)
     return 0 if fields is None else len(fields.get(args[2]) or b"")
 
@@ -195,7 +195,7 @@ def hlen(ctx: Context, args: Args) -> Reply:
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hgetall(ctx: Context, args: Args) -> Reply:
-    """Answers all fields of a hash."""
+    """Returns all fields of a hash with their values."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return {}
@@ -211,7 +211,7 @@ def hgetall(ctx: Context, args: Args) -> Reply:
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hkeys(ctx: Context, args: Args) -> Reply:
-    """Answers the names of all fields."""
+    """Returns the names of all fields of a hash."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
@@ -225,7 +225,7 @@ def hkeys(ctx: Context, args: Args) -> Reply:
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hvals(ctx: Context, args: Args) -> Reply:
-    """Answers the values of all fields."""
+    """Returns the values of all fields of a hash."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
@@ -248,7 +248,7 @@ def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def hrandfield(ctx: Context, args: Args) -> Reply:
-    """Answers random fields."""
+    """Returns random fields of a hash."""
     if len(args) == 2:
         fields: Hash | LiveFields | None = read(ctx, args[1], Hash)
         if isinstance(fields, LiveFields):
@@ -294,5 +294,5 @@ def _some_live(ctx: Context, view: LiveFields, count: int, kind: type, shown: Ca
     find_level=level_of_scan,
 )  # fmt: skip
 def hscan(ctx: Context, args: Args) -> Reply:
-    """Walks the fields of a hash, some a call."""
+    """Returns one page of a hash's fields and a cursor for the next."""
     return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.encoding == LISTPACK else None, _flat)

@@ -148,7 +148,7 @@ def pfmerge(ctx: Context, args: Args) -> Reply:
     complexity="O(N) where N is the number of registers",
 )  # fmt: skip
 def pfdebug(ctx: Context, args: Args) -> Reply:
-    """Shows the inside of a HyperLogLog."""
+    """Shows the internals of a HyperLogLog."""
     value = current_string(ctx, args[2])
     if value is None:
         raise RequestError("The specified key does not exist")

@@ -56,7 +56,7 @@ def _unpopped(left: bool) -> Callable[[Context, Args, Reply], None]:
     complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=True)),
 )  # fmt: skip
 def blpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns a first element; may wait."""
+    """Pops the first element of a list, or blocks until there is one."""
     return _pop(ctx, args, left=True)
 
 
@@ -65,7 +65,7 @@ def blpop(ctx: Context, args: Args) -> Reply:
     complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=False)),
 )  # fmt: skip
 def brpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns a last element; may wait."""
+    """Pops the last element of a list, or blocks until there is one."""
     return _pop(ctx, args, left=False)
 
 
@@ -88,7 +88,7 @@ def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
     blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
 )  # fmt: skip
 def blmove(ctx: Context, args: Args) -> Reply:
-    """Moves an element to another list; may wait."""
+    """Moves an element to another list, or blocks until there is one."""
     from_left, to_left = is_left(args[3]), is_left(args[4])
     timeout_ms_of(args[5])
     return moved(ctx, args[1], args[2], from_left, to_left)
@@ -99,7 +99,7 @@ def blmove(ctx: Context, args: Args) -> Reply:
     level=2, blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
 )  # fmt: skip
 def brpoplpush(ctx: Context, args: Args) -> Reply:
-    """Moves a last element to another list; may wait."""
+    """Moves the last element of a list to another, or blocks until there is one."""
     timeout_ms_of(args[3])
     return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
@@ -124,6 +124,6 @@ def _all_unpopped(ctx: Context, args: Args, reply: Reply) -> None:
     blocking=Blocking(b"list", _first_timeout_ms, _keys_of_many, _all_unpopped),
 )  # fmt: skip
 def blmpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns elements of a list; may wait."""
+    """Pops elements from one of several lists, or blocks until there are some."""
     timeout_ms_of(args[1])
     return popped_from_first(ctx, many_pop_of(args, 2))

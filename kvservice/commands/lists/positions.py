@@ -58,7 +58,7 @@ def signed(text: bytes) -> int:
     sliced=True,
 )  # fmt: skip
 def lrange(ctx: Context, args: Args) -> Reply:
-    """Returns a range of elements."""
+    """Returns the elements of a list within a range of indexes."""
     first, last = integer(args[2]), integer(args[3])
     items = read(ctx, args[1], List)
     if items is None:
@@ -78,7 +78,7 @@ def _range_later(items: List, first: int, count: int) -> Reply:
     complexity="O(N) where N is the number of elements removed",
 )  # fmt: skip
 def ltrim(ctx: Context, args: Args) -> Reply:
-    """Removes all elements outside a range."""
+    """Removes the elements of a list outside a range of indexes."""
     first, last = integer(args[2]), integer(args[3])
     key = args[1]
     if found(ctx, key, List) is None:
@@ -97,7 +97,7 @@ def ltrim(ctx: Context, args: Args) -> Reply:
 
 @command("lindex key:0 index:integer", "readonly", keys="RO access", since="1.0.0", level=2, complexity=_OF_WAY)
 def lindex(ctx: Context, args: Args) -> Reply:
-    """Returns an element by its position."""
+    """Returns the element of a list at an index."""
     items = read(ctx, args[1], List)
     if items is None:
         return None
@@ -110,7 +110,7 @@ def lindex(ctx: Context, args: Args) -> Reply:
     "lset key:0 index:integer element", "write denyoom", keys="RW update", since="1.0.0", level=2, complexity=_OF_WAY
 )
 def lset(ctx: Context, args: Args) -> Reply:
-    """Replaces an element by its position."""
+    """Replaces the element of a list at an index."""
     key = args[1]
     items = found(ctx, key, List)
     if items is None:
@@ -135,7 +135,7 @@ def lset(ctx: Context, args: Args) -> Reply:
     complexity=_OF_WAY,
 )  # fmt: skip
 def linsert(ctx: Context, args: Args) -> Reply:
-    """Puts an element beside another one."""
+    """Inserts an element before or after another in a list."""
     key, word = args[1], args[2].upper()
     if word not in (b"BEFORE", b"AFTER"):
         raise RequestError(SYNTAX_ERROR)
@@ -156,7 +156,7 @@ def linsert(ctx: Context, args: Args) -> Reply:
 
 @command("lrem key:0 count:integer element", "write", keys="RW delete", since="1.0.0", level=2, complexity=_OF_LIST)
 def lrem(ctx: Context, args: Args) -> Reply:
-    """Removes elements that are equal to one."""
+    """Removes the elements of a list that equal a value."""
     key, count = args[1], signed(args[2])
     items = found(ctx, key, List)
     if items is None:
@@ -177,7 +177,7 @@ def lrem(ctx: Context, args: Args) -> Reply:
     keys="RO access", since="6.0.6", level=2, complexity=_OF_LIST,
 )  # fmt: skip
 def lpos(ctx: Context, args: Args) -> Reply:
-    """Returns where an element is."""
+    """Returns the indexes at which a list has a value."""
     rank, count, reach = 1, -1, 0
     for at in range(3, len(args), 2):
         word = args[at].upper()

@@ -105,25 +105,25 @@ def _put(ctx: Context, key: bytes, text: bytes, left: bool) -> None:
 
 @command("lpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def lpush(ctx: Context, args: Args) -> Reply:
-    """Puts elements in front of a list."""
+    """Adds elements at the head of a list."""
     return pushed(ctx, args[1], args[2:], left=True)
 
 
 @command("rpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def rpush(ctx: Context, args: Args) -> Reply:
-    """Puts elements behind a list."""
+    """Adds elements at the tail of a list."""
     return pushed(ctx, args[1], args[2:], left=False)
 
 
 @command("lpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
 def lpushx(ctx: Context, args: Args) -> Reply:
-    """Puts elements in front of a list that exists."""
+    """Adds elements at the head of a list, if it exists."""
     return 0 if found(ctx, args[1], List) is None else lpush(ctx, args)
 
 
 @command("rpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
 def rpushx(ctx: Context, args: Args) -> Reply:
-    """Puts elements behind a list that exists."""
+    """Adds elements at the tail of a list, if it exists."""
     return 0 if found(ctx, args[1], List) is None else rpush(ctx, args)
 
 
@@ -143,7 +143,7 @@ def _pop(ctx: Context, args: Args, command: str, left: bool) -> Reply:
     complexity=_OF_POPPED,
 )  # fmt: skip
 def lpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns first elements."""
+    """Removes and returns the first elements of a list."""
     return _pop(ctx, args, "lpop", left=True)
 
 
@@ -152,7 +152,7 @@ def lpop(ctx: Context, args: Args) -> Reply:
     complexity=_OF_POPPED,
 )  # fmt: skip
 def rpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns last elements."""
+    """Removes and returns the last elements of a list."""
     return _pop(ctx, args, "rpop", left=False)
 
 
@@ -193,7 +193,7 @@ def popped_from_first(ctx: Context, pop: ManyPop) -> Reply:
     since="7.0.0", level=2, complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
 )  # fmt: skip
 def lmpop(ctx: Context, args: Args) -> Reply:
-    """Removes and returns elements of the first list that exists."""
+    """Pops elements from the first of several lists that is not empty."""
     return popped_from_first(ctx, many_pop_of(args, 1))
 
 
@@ -210,7 +210,7 @@ def lmove(ctx: Context, args: Args) -> Reply:
     "rpoplpush source:0 destination:1", "write denyoom", keys="RW access delete, RW insert", since="1.2.0", level=2
 )
 def rpoplpush(ctx: Context, args: Args) -> Reply:
-    """Moves the last element to the front of a list."""
+    """Moves the last element of a list to the head of another."""
     return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
 

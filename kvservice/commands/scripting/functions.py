@@ -111,7 +111,7 @@ def keep(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-command.container("function", "Keeps libraries of functions.", HELP_LINES, since="7.0.0")
+command.container("function", "Commands that manage libraries of functions.", HELP_LINES, since="7.0.0")
 
 
 @command(
@@ -119,7 +119,7 @@ command.container("function", "Keeps libraries of functions.", HELP_LINES, since
     tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
-    """Forgets a library."""
+    """Removes a library."""
     _check_no_moves(ctx)
     if not ctx.tables.of(Libraries).delete(bytes(args[2])):
         raise RequestError("Library not found")
@@ -128,7 +128,7 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 @command("function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly")
 def dump(ctx: Context, _args: Args) -> Reply:
-    """Answers all libraries as bytes that FUNCTION RESTORE takes."""
+    """Returns all libraries in the serialized form that FUNCTION RESTORE accepts."""
     libraries = ctx.tables.of(Libraries).all()
     return payload_of(b"".join([bytes((OPCODE,)) + encoded_string(kept.source) for kept in libraries]))
 
@@ -138,7 +138,7 @@ def dump(ctx: Context, _args: Args) -> Reply:
     tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
-    """Forgets all libraries."""
+    """Removes all libraries."""
     if len(args) > 3 and ctx.tables.level >= LEVEL_3:
         raise _too_many_arguments(args)
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
@@ -151,7 +151,7 @@ def flush(ctx: Context, args: Args) -> Reply:
 command.add(
     kill, "function|kill", "noscript allow_busy", since="7.0.0", plane=Plane.SERVER,
     tips="request_policy:all_shards response_policy:one_succeeded", asked_of_leader=True,
-    summary="Ends the function that runs.",
+    summary="Stops the running function.",
 )  # fmt: skip
 
 
@@ -248,7 +248,7 @@ def sources_of(payload: bytes) -> list[bytes]:
     level=2, complexity=OF_LIBRARIES, tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Work:
-    """Loads libraries from the bytes of FUNCTION DUMP."""
+    """Loads libraries from the output of FUNCTION DUMP."""
     policy = args[3].upper() if len(args) > 3 else b"APPEND"
     if len(args) > 4:
         raise _too_many_arguments(args)
@@ -298,7 +298,7 @@ def _check_joined(libraries: Libraries, coming: list[Library], replaces: bool) -
     tips="nondeterministic_output request_policy:all_shards response_policy:special", asked_of_leader=True,
 )  # fmt: skip
 def stats(call: Any, args: Args) -> Reply | Pending:
-    """Tells what runs, and how many functions there are."""
+    """Describes the running function, and counts the libraries and functions."""
     reply: Reply | Pending = call.service.function_stats(call.session, args)
     return reply
 
@@ -309,5 +309,5 @@ command.add(
 )  # fmt: skip
 command.add(
     _call_function(True), "fcall_ro function numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
-    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a function that only reads.",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a read-only function.",
 )  # fmt: skip

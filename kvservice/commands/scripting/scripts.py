@@ -166,19 +166,19 @@ command.add(
 )  # fmt: skip
 command.add(
     _evaluate(True), "eval_ro script numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
-    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Runs a Lua script that only reads.",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Runs a read-only Lua script.",
 )  # fmt: skip
 command.add(
     _evaluate_known(False), "evalsha sha1 numkeys:integer [key:0+] [arg+]", SCRIPT_FLAGS, keys="RW access update",
     since="2.6.0", level=2, complexity=OF_SCRIPT, is_script=True,
-    summary="Runs a Lua script that is kept, by its SHA1 digest.",
+    summary="Runs a cached Lua script by its SHA-1 digest.",
 )  # fmt: skip
 command.add(
     _evaluate_known(True), "evalsha_ro sha1 numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
     since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True,
-    summary="Runs a Lua script that is kept and only reads.",
+    summary="Runs a cached read-only Lua script by its SHA-1 digest.",
 )  # fmt: skip
-command.container("script", "Keeps scripts and ends them.", HELP_LINES, since="2.6.0")
+command.container("script", "Commands that cache and stop scripts.", HELP_LINES, since="2.6.0")
 
 
 @command(
@@ -187,7 +187,7 @@ command.container("script", "Keeps scripts and ends them.", HELP_LINES, since="2
     tips="request_policy:all_nodes response_policy:all_succeeded", access="write", is_script=True,
 )  # fmt: skip
 def load(ctx: Context, args: Args) -> Work:
-    """Keeps a script for EVALSHA."""
+    """Caches a script for EVALSHA."""
     source = bytes(args[2])
     script_flags(source)
     check_level(source, ctx.tables.level)
@@ -210,7 +210,7 @@ def keep(ctx: Context, args: Args) -> Reply:
     tips="request_policy:all_shards response_policy:agg_logical_and", access="readonly",
 )  # fmt: skip
 def exists(ctx: Context, args: Args) -> Reply:
-    """Tells which scripts are kept."""
+    """Returns, for each digest, whether its script is cached."""
     scripts = ctx.tables.of(Scripts)
     return [int(scripts.find(digest) is not None) for digest in args[2:]]
 
@@ -230,7 +230,7 @@ def show(ctx: Context, args: Args) -> Reply:
     access="write",
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
-    """Forgets all scripts."""
+    """Removes all cached scripts."""
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("SCRIPT FLUSH only support SYNC|ASYNC option")
     ctx.tables.of(Scripts).clear()
@@ -242,7 +242,7 @@ def flush(ctx: Context, args: Args) -> Reply:
     tips="request_policy:all_shards response_policy:one_succeeded", asked_of_leader=True,
 )  # fmt: skip
 def kill(call: Any, args: Args) -> Reply | Pending:
-    """Ends the script that runs."""
+    """Stops the running script."""
     killed: Reply | Pending = call.service.kill_script(call.session, args)
     return killed
 

@@ -154,7 +154,7 @@ def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set
 command.add(
     answering(intersection, long_combined.intersection), "sinter key:0+", "readonly", keys="RO access", since="1.0.0",
     level=2, complexity=_OF_SMALLEST, tips="nondeterministic_output_order", sliced=True,
-    summary="Answers what sets share.",
+    summary="Returns the intersection of sets.",
 )  # fmt: skip
 
 
@@ -163,7 +163,7 @@ command.add(
     level=2, complexity=_OF_SMALLEST, sliced=True,
 )  # fmt: skip
 def sintercard(ctx: Context, args: Args) -> Reply:
-    """Counts what sets share."""
+    """Counts the members of the intersection of sets."""
     count = at_least(1, args[1], "numkeys should be greater than 0")
     if count > len(args) - 2:
         raise RequestError("Number of keys can't be greater than number of args")
@@ -184,24 +184,24 @@ def sintercard(ctx: Context, args: Args) -> Reply:
 command.add(
     storing(intersection, long_combined.intersection, b"sinterstore"), "sinterstore destination:0 key:1+",
     "write denyoom", keys="RW update, RO access", since="1.0.0", level=2, complexity=_OF_SMALLEST,
-    makes_collection=True, copies_to=0, summary="Stores what sets share.",
+    makes_collection=True, copies_to=0, summary="Stores the intersection of sets at a key.",
 )  # fmt: skip
 command.add(
     answering(union, long_combined.union), "sunion key:0+", "readonly", keys="RO access", since="1.0.0", level=2,
-    complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True, summary="Answers what is in any set.",
+    complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True, summary="Returns the union of sets.",
 )  # fmt: skip
 command.add(
     storing(union, long_combined.union, b"sunionstore"), "sunionstore destination:0 key:1+", "write denyoom",
     keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
-    summary="Stores what is in any set.",
+    summary="Stores the union of sets at a key.",
 )  # fmt: skip
 command.add(
     answering(difference, long_combined.difference), "sdiff key:0+", "readonly", keys="RO access", since="1.0.0",
     level=2, complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True,
-    summary="Answers what only one set has.",
+    summary="Returns the members of the first set that are in no other.",
 )  # fmt: skip
 command.add(
     storing(difference, long_combined.difference, b"sdiffstore"), "sdiffstore destination:0 key:1+", "write denyoom",
     keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
-    summary="Stores what only one set has.",
+    summary="Stores the members of the first set that are in no other.",
 )  # fmt: skip

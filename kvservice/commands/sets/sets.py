@@ -105,7 +105,7 @@ def smove(ctx: Context, args: Args) -> Reply:
     complexity=_OF_ANSWERED, tips="nondeterministic_output",
 )  # fmt: skip
 def spop(ctx: Context, args: Args) -> Reply:
-    """Removes and answers random members."""
+    """Removes and returns random members of a set."""
     if len(args) > 2:
         return _pop_several(ctx, args)
     key = args[1]
@@ -146,7 +146,7 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def srandmember(ctx: Context, args: Args) -> Reply:
-    """Answers random members."""
+    """Returns random members of a set."""
     if len(args) == 2:
         members = read(ctx, args[1], Set)
         return None if members is None else members.at(ctx.read_random_source.randrange(0, len(members)))
@@ -172,7 +172,7 @@ def scard(ctx: Context, args: Args) -> Reply:
 
 @command("sismember key:0 member", "readonly fast", keys="RO", since="1.0.0", level=2)
 def sismember(ctx: Context, args: Args) -> Reply:
-    """Tells whether a set has a member."""
+    """Returns whether a set has a member."""
     members = read(ctx, args[1], Set)
     return int(members is not None and members.get(args[2]))
 
@@ -182,7 +182,7 @@ def sismember(ctx: Context, args: Args) -> Reply:
     sliced=True,
 )  # fmt: skip
 def smismember(ctx: Context, args: Args) -> Reply:
-    """Tells which members a set has."""
+    """Returns, for each given member, whether a set has it."""
     members = read(ctx, args[1], Set)
     return [0] * (len(args) - 2) if members is None else of_named(members, args, _which_of)
 
@@ -196,7 +196,7 @@ def _which_of(members: Set, names: Args) -> list[int]:
     complexity="O(N) where N is the number of members", tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def smembers(ctx: Context, args: Args) -> Reply:
-    """Answers all members of a set."""
+    """Returns all members of a set."""
     members = read(ctx, args[1], Set)
     if members is None:
         return SetReply()
@@ -208,5 +208,5 @@ def smembers(ctx: Context, args: Args) -> Reply:
     since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def sscan(ctx: Context, args: Args) -> Reply:
-    """Walks the members of a set, some a call."""
+    """Returns one page of a set's members and a cursor for the next."""
     return scan_members(ctx, args, Set, lambda members: None if members.encoding == HASHTABLE else shown(members), list)

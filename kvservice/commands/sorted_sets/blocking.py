@@ -50,7 +50,7 @@ def _unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
     complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
 )  # fmt: skip
 def bzpopmin(ctx: Context, args: Args) -> Reply:
-    """Removes a member of lowest score; may wait."""
+    """Pops the member with the lowest score, or blocks until there is one."""
     return _pop(ctx, args, highest=False)
 
 
@@ -59,7 +59,7 @@ def bzpopmin(ctx: Context, args: Args) -> Reply:
     complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
 )  # fmt: skip
 def bzpopmax(ctx: Context, args: Args) -> Reply:
-    """Removes a member of highest score; may wait."""
+    """Pops the member with the highest score, or blocks until there is one."""
     return _pop(ctx, args, highest=True)
 
 
@@ -77,7 +77,7 @@ def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
     ),
 )  # fmt: skip
 def bzmpop(ctx: Context, args: Args) -> Reply:
-    """Removes members of a sorted set; may wait."""
+    """Pops members from one of several sorted sets, or blocks until there are some."""
     timeout_ms_of(args[1])
     return popped_of_first(ctx, choice_of(args, 2))
 

@@ -285,18 +285,18 @@ command.add(
     _answering(UNION, _JOINING | _SCORES),
     f"zunion numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
     "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_UNION, sliced=True,
-    find_level=_level_of(1), summary="Answers the members of any of some sorted sets.",
+    find_level=_level_of(1), summary="Returns the union of sorted sets.",
 )  # fmt: skip
 command.add(
     _answering(INTERSECTION, _JOINING | _SCORES),
     f"zinter numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
     "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_INTERSECTION, sliced=True,
-    find_level=_level_of(1), summary="Answers the members that some sorted sets share.",
+    find_level=_level_of(1), summary="Returns the intersection of sorted sets.",
 )  # fmt: skip
 command.add(
     _answering(DIFFERENCE, _SCORES), "zdiff numkeys:integer key:0+ [WITHSCORES]", "readonly", keys="RO access",
     since="6.2.0", level=2, complexity=_OF_DIFFERENCE, sliced=True,
-    summary="Answers the members that only the first of some sorted sets has.",
+    summary="Returns the members of the first sorted set that are in no other.",
 )  # fmt: skip
 
 
@@ -305,7 +305,7 @@ command.add(
     complexity=_OF_INTERSECTION, sliced=True,
 )  # fmt: skip
 def zintercard(ctx: Context, args: Args) -> Reply:
-    """Counts the members that some sorted sets share."""
+    """Counts the members of the intersection of sorted sets."""
     values, options = _asked(ctx, args, 1, frozenset({b"LIMIT"}))
 
     def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[Scored]]:
@@ -321,17 +321,17 @@ command.add(
     _storing(UNION, _JOINING, b"zunionstore"),
     f"zunionstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
     "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_UNION, makes_collection=True,
-    copies_to=0, find_level=_level_of(2), summary="Stores the members of any of some sorted sets.",
+    copies_to=0, find_level=_level_of(2), summary="Stores the union of sorted sets at a key.",
 )  # fmt: skip
 command.add(
     _storing(INTERSECTION, _JOINING, b"zinterstore"),
     f"zinterstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
     "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_INTERSECTION,
     makes_collection=True, copies_to=0, find_level=_level_of(2),
-    summary="Stores the members that some sorted sets share.",
+    summary="Stores the intersection of sorted sets at a key.",
 )  # fmt: skip
 command.add(
     _storing(DIFFERENCE, frozenset(), b"zdiffstore"), "zdiffstore destination:0 numkeys:integer key:1+",
     "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_OF_DIFFERENCE,
-    makes_collection=True, copies_to=0, summary="Stores the members that only the first of some sorted sets has.",
+    makes_collection=True, copies_to=0, summary="Stores the members of the first sorted set that are in no other.",
 )  # fmt: skip

@@ -37,7 +37,7 @@ command = CommandGroup("sorted-set")
     since="1.2.0", level=2, complexity=_EACH_LOG,
 )  # fmt: skip
 def zadd(ctx: Context, args: Args) -> Reply:
-    """Adds members with scores, or changes scores."""
+    """Adds members to a sorted set, or changes their scores."""
     if len(args) == 4 and args[2].upper() not in WORDS:
         return _put_pair(ctx, args[1], args[3], score_of(args[2]))
     first = 2
@@ -196,7 +196,7 @@ def zcard(ctx: Context, args: Args) -> Reply:
 
 @command("zscore key:0 member", "readonly fast", keys="RO access", since="1.2.0", level=2)
 def zscore(ctx: Context, args: Args) -> Reply:
-    """Answers the score of a member."""
+    """Returns the score of a member."""
     members = read(ctx, args[1], SortedSet)
     return None if members is None else members.get(args[2])
 
@@ -206,7 +206,7 @@ def zscore(ctx: Context, args: Args) -> Reply:
     complexity="O(N) where N is the number of members named", sliced=True,
 )  # fmt: skip
 def zmscore(ctx: Context, args: Args) -> Reply:
-    """Answers the scores of members."""
+    """Returns the scores of several members."""
     members = read(ctx, args[1], SortedSet)
     return [None] * (len(args) - 2) if members is None else of_named(members, args, scores_of)
 
@@ -234,7 +234,7 @@ def _ranked(ctx: Context, args: Args, command: str, from_highest: bool) -> Reply
 
 @command("zrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG)
 def zrank(ctx: Context, args: Args) -> Reply:
-    """Answers the rank of a member, lowest first."""
+    """Returns the rank of a member, counted from the lowest score."""
     return _ranked(ctx, args, "zrank", from_highest=False)
 
 
@@ -242,5 +242,5 @@ def zrank(ctx: Context, args: Args) -> Reply:
     "zrevrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG
 )
 def zrevrank(ctx: Context, args: Args) -> Reply:
-    """Answers the rank of a member, highest first."""
+    """Returns the rank of a member, counted from the highest score."""
     return _ranked(ctx, args, "zrevrank", from_highest=True)

@@ -69,7 +69,7 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     complexity=_OF_POPPED,
 )  # fmt: skip
 def zpopmin(ctx: Context, args: Args) -> Reply:
-    """Removes the members with the lowest scores."""
+    """Removes and returns the members with the lowest scores."""
     return _pop(ctx, args, highest=False)
 
 
@@ -78,7 +78,7 @@ def zpopmin(ctx: Context, args: Args) -> Reply:
     complexity=_OF_POPPED,
 )  # fmt: skip
 def zpopmax(ctx: Context, args: Args) -> Reply:
-    """Removes the members with the highest scores."""
+    """Removes and returns the members with the highest scores."""
     return _pop(ctx, args, highest=True)
 
 
@@ -122,5 +122,5 @@ def popped_of_first(ctx: Context, choice: Choice) -> Reply:
     since="7.0.0", level=2, complexity=_OF_POPPED,
 )  # fmt: skip
 def zmpop(ctx: Context, args: Args) -> Reply:
-    """Removes members of the first sorted set that exists."""
+    """Pops members from the first of several sorted sets that is not empty."""
     return popped_of_first(ctx, choice_of(args, 1))

@@ -34,7 +34,7 @@ command = CommandGroup("sorted-set")
     complexity="O(N) where N is the number of members returned", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def zrandmember(ctx: Context, args: Args) -> Reply:
-    """Answers members at random.
+    """Returns random members of a sorted set.
 
     With a negative count, a member may be returned more than once.
     """
@@ -68,7 +68,7 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
     find_level=level_of_scan,
 )  # fmt: skip
 def zscan(ctx: Context, args: Args) -> Reply:
-    """Walks the members of a sorted set, some a call."""
+    """Returns one page of a sorted set's members and a cursor for the next."""
     is_large = False
 
     def whole(members: SortedSet) -> list[Scored] | None:

@@ -55,7 +55,7 @@ _zrange_with_options: Final = _ranging()
     sliced=True,
 )  # fmt: skip
 def zrange(ctx: Context, args: Args) -> Reply:
-    """Answers a range of members.
+    """Returns members by rank, by score or in lexicographic order.
 
     The case without options is hot.
     """
@@ -74,29 +74,29 @@ def zrange(ctx: Context, args: Args) -> Reply:
 
 command.add(
     _ranging(by_rank, True), "zrevrange key:0 start:integer stop:integer [WITHSCORES]", "readonly", keys="RO access",
-    since="1.2.0", level=2, complexity=_PART, sliced=True, summary="Answers members by rank, highest first.",
+    since="1.2.0", level=2, complexity=_PART, sliced=True, summary="Returns members by rank, highest score first.",
 )  # fmt: skip
 command.add(
     _ranging(by_score, False),
     "zrangebyscore key:0 min:double max:double [WITHSCORES@2.0.0] [LIMIT=offset_count(offset:integer count:integer)]",
     "readonly", keys="RO access", since="1.0.5", level=2, complexity=_PART, sliced=True,
-    summary="Answers the members of a range of scores.",
+    summary="Returns the members within a range of scores.",
 )  # fmt: skip
 command.add(
     _ranging(by_score, True),
     "zrevrangebyscore key:0 max:double min:double [WITHSCORES] [LIMIT=offset_count(offset:integer count:integer)]",
     "readonly", keys="RO access", since="2.2.0", level=2, complexity=_PART, sliced=True,
-    summary="Answers the members of a range of scores, highest first.",
+    summary="Returns the members within a range of scores, highest first.",
 )  # fmt: skip
 command.add(
     _ranging(by_text, False), "zrangebylex key:0 min max [LIMIT=offset_count(offset:integer count:integer)]",
     "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
-    summary="Answers the members of a range of texts.",
+    summary="Returns the members within a lexicographic range.",
 )  # fmt: skip
 command.add(
     _ranging(by_text, True), "zrevrangebylex key:0 max min [LIMIT=offset_count(offset:integer count:integer)]",
     "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
-    summary="Answers the members of a range of texts, last first.",
+    summary="Returns the members within a lexicographic range, last first.",
 )  # fmt: skip
 
 
@@ -153,21 +153,21 @@ def zrangestore(ctx: Context, args: Args) -> Reply:
 
 command.add(
     _counting(by_score), "zcount key:0 min:double max:double", "readonly fast", keys="RO access", since="2.0.0",
-    level=2, complexity=_LOG, summary="Counts a range of scores.",
+    level=2, complexity=_LOG, summary="Counts the members within a range of scores.",
 )  # fmt: skip
 command.add(
     _counting(by_text), "zlexcount key:0 min max", "readonly fast", keys="RO access", since="2.8.9", level=2,
-    complexity=_LOG, summary="Counts a range of texts.",
+    complexity=_LOG, summary="Counts the members within a lexicographic range.",
 )  # fmt: skip
 command.add(
     _removing(by_rank, b"zremrangebyrank"), "zremrangebyrank key:0 start:integer stop:integer", "write",
-    keys="RW delete", since="2.0.0", level=2, complexity=_PART, summary="Removes members by rank.",
+    keys="RW delete", since="2.0.0", level=2, complexity=_PART, summary="Removes the members within a range of ranks.",
 )  # fmt: skip
 command.add(
     _removing(by_score, b"zremrangebyscore"), "zremrangebyscore key:0 min:double max:double", "write", keys="RW delete",
-    since="1.2.0", level=2, complexity=_PART, summary="Removes a range of scores.",
+    since="1.2.0", level=2, complexity=_PART, summary="Removes the members within a range of scores.",
 )  # fmt: skip
 command.add(
     _removing(by_text, b"zremrangebylex"), "zremrangebylex key:0 min max", "write", keys="RW delete", since="2.8.9",
-    level=2, complexity=_PART, summary="Removes a range of texts.",
+    level=2, complexity=_PART, summary="Removes the members within a lexicographic range.",
 )  # fmt: skip

@@ -155,7 +155,7 @@ def xtrim(ctx: Context, args: Args) -> Reply:
     "write denyoom fast", keys="RW update", since="5.0.0", level=2,
 )  # fmt: skip
 def xsetid(ctx: Context, args: Args) -> Reply:
-    """Sets what a stream remembers of its entries."""
+    """Sets the last ID and the counters of a stream."""
     key, last_id = args[1], id_of(args[2])
     added, deleted_id = _counters_of(args, last_id)
     stream = found(ctx, key, Stream)

@@ -80,9 +80,7 @@ def _notify(ctx: Context, name: bytes, key: bytes) -> None:
         ctx.on_event(STREAM, name, key)
 
 
-command.container(
-    "xgroup", "Holds the commands that change the groups of a stream.", HELP_LINES, since="5.0.0", level=2, has_key=True
-)
+command.container("xgroup", "Commands that change consumer groups.", HELP_LINES, since="5.0.0", level=2, has_key=True)
 
 
 @command(
@@ -90,7 +88,7 @@ command.container(
     "write denyoom", keys="RW insert", since="5.0.0", level=2,
 )  # fmt: skip
 def create(ctx: Context, args: Args) -> Reply:
-    """Adds a group of consumers to a stream."""
+    """Creates a consumer group."""
     key, name = args[2], args[3]
     makes_stream, read = _options_of(args, may_make_stream=True)
     stream = opened(ctx, key, Stream) if makes_stream else _stream_at(ctx, key)
@@ -147,7 +145,7 @@ def delete_consumer(ctx: Context, args: Args) -> Reply:
 
 @command("xgroup|destroy key:0 groupname", "write", keys="RW delete", since="5.0.0", level=2, complexity=_OF_PENDING)
 def destroy(ctx: Context, args: Args) -> Reply:
-    """Removes a group of consumers."""
+    """Removes a consumer group."""
     key = args[2]
     stream = _stream_at(ctx, key)
     cost = stream.cost
@@ -169,7 +167,7 @@ def destroy(ctx: Context, args: Args) -> Reply:
     keys="RW update", since="5.0.0", level=2,
 )  # fmt: skip
 def set_id(ctx: Context, args: Args) -> Reply:
-    """Lets a group go on behind another ID."""
+    """Sets the ID after which a consumer group continues reading."""
     key = args[2]
     _, read = _options_of(args, may_make_stream=False)
     stream = _stream_at(ctx, key)

@@ -117,9 +117,7 @@ def _whole_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -
     }
 
 
-command.container(
-    "xinfo", "Holds the commands that tell about streams.", HELP_LINES, since="5.0.0", level=2, has_key=True
-)
+command.container("xinfo", "Commands that describe streams.", HELP_LINES, since="5.0.0", level=2, has_key=True)
 
 
 def _by_name(
@@ -146,7 +144,7 @@ def _by_name(
     complexity="O(N) where N is the number of consumers", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def about_consumers(ctx: Context, args: Args) -> Reply:
-    """Tells who reads for a group."""
+    """Describes the consumers of a group."""
     now_ms = ctx.clock.now_ms
 
     def about(_stream: Stream, name: bytes, consumer: Consumer) -> Reply:
@@ -167,7 +165,7 @@ def about_consumers(ctx: Context, args: Args) -> Reply:
     complexity="O(N) where N is the number of groups", sliced=True,
 )  # fmt: skip
 def about_groups(ctx: Context, args: Args) -> Reply:
-    """Tells how far the groups of a stream are."""
+    """Describes the consumer groups of a stream."""
     level = ctx.tables.level
 
     def about(stream: Stream, name: bytes, group: Group) -> Reply:
@@ -188,7 +186,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
     complexity="O(N) where N is the number of groups, consumers and entries answered",
 )  # fmt: skip
 def about_stream(ctx: Context, args: Args) -> Reply:
-    """Tells what a stream has."""
+    """Describes a stream."""
     stream = _stream_at(ctx, args[2])
     count = _count_of(args) if len(args) > 3 else None
     entries = stream.entries

@@ -38,7 +38,7 @@ command = CommandGroup("stream")
 
 @command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", level=2, complexity=_OF_NAMED)
 def xack(ctx: Context, args: Args) -> Reply:
-    """Confirms entries that a consumer got."""
+    """Acknowledges entries that were delivered to a consumer group."""
     count_lookup(ctx, args[1])
     stream = opened(ctx, args[1], Stream)
     group = stream.groups.get(args[2])
@@ -89,7 +89,7 @@ def _range_of(args: Args) -> PendingRange:
     complexity="O(N) where N is the number of entries looked at, or of consumers", tips="nondeterministic_output",
 )  # fmt: skip
 def xpending(ctx: Context, args: Args) -> Reply:
-    """Tells which entries were not confirmed yet."""
+    """Returns the entries that were delivered and not yet acknowledged."""
     wanted = None if len(args) == 3 else _range_of(args)
     group = group_of(read(ctx, args[1], Stream), args[1], args[2])
     if wanted is not None:
@@ -206,7 +206,7 @@ class Claim:
     complexity=_OF_NAMED, tips="nondeterministic_output",
 )  # fmt: skip
 def xclaim(ctx: Context, args: Args) -> Reply:
-    """Gives pending entries to another consumer."""
+    """Transfers pending entries to another consumer."""
     count_lookup(ctx, args[1])
     stream = opened(ctx, args[1], Stream)
     group = group_of(stream, args[1], args[2])
@@ -274,7 +274,7 @@ def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
     tips="nondeterministic_output",
 )  # fmt: skip
 def xautoclaim(ctx: Context, args: Args) -> Reply:
-    """Gives entries that are pending for long to another consumer."""
+    """Transfers entries that have been pending too long to another consumer."""
     count_lookup(ctx, args[1])
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = first_of(args[5])

@@ -191,7 +191,7 @@ def _with_ids(ctx: Context, args: Args) -> Args:
     more_keys=(KeysAfter("STREAMS", 1, last=-1, limit=2),),
 )  # fmt: skip
 def xread(ctx: Context, args: Args) -> Reply:
-    """Returns new entries of streams; may wait."""
+    """Returns new entries of streams, and can block until there are some."""
     level = ctx.tables.level
     reading = reading_of(args, level)
     with_new: list[tuple[bytes, Stream, int]] = []

@@ -76,7 +76,7 @@ def _is_due(args: Args) -> Callable[[object, int], bool] | None:
     always_batched=True, find_level=level_of, more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
 )  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
-    """Gives new entries of streams to a consumer of a group; may wait.
+    """Delivers entries to a consumer of a group, and can block until there are some.
 
     With an id in place of ``>``, it returns the consumer's pending entries after that id.
     """

@@ -70,7 +70,7 @@ def _delex_key_access(args: Args) -> str:
     key_access_of=_delex_key_access,
 )  # fmt: skip
 def delex(ctx: Context, args: Args) -> Reply:
-    """Removes a key, if asked only if its string or digest matches."""
+    """Removes a key, optionally only if its value or digest matches."""
     key = args[1]
     if len(args) == 2:
         return _delete_if(ctx, key, ctx.db.get(key) is not None)

@@ -46,7 +46,7 @@ def incr(ctx: Context, args: Args) -> Reply:
 
 @command("decr key:0", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def decr(ctx: Context, args: Args) -> Reply:
-    """Takes one away from the integer at a key."""
+    """Subtracts one from the integer at a key."""
     return add_integer(ctx, args[1], -1)
 
 
@@ -58,7 +58,7 @@ def incrby(ctx: Context, args: Args) -> Reply:
 
 @command("decrby key:0 decrement:integer", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def decrby(ctx: Context, args: Args) -> Reply:
-    """Takes a number away from the integer at a key."""
+    """Subtracts a number from the integer at a key."""
     amount = integer(args[2])
     if amount == INT64_MIN:
         raise RequestError("decrement would overflow")
@@ -75,7 +75,7 @@ def long_double_of(text: bytes) -> long_double.LongDouble | None:
 
 @command("incrbyfloat key:0 increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=1)
 def incrbyfloat(ctx: Context, args: Args) -> Reply:
-    """Adds a fraction to the number at a key.
+    """Adds a floating-point number to the number at a key.
 
     The sum is stored and returned as a string.
     """

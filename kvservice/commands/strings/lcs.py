@@ -124,7 +124,7 @@ def string_of(ctx: Context, key: bytes) -> bytes:
     since="7.0.0", level=1, complexity="O(N*M) where N and M are the lengths of the strings",
 )  # fmt: skip
 def lcs(ctx: Context, args: Args) -> Reply:
-    """Finds the longest common subsequence."""
+    """Returns the longest common subsequence of two strings."""
     first, second = string_of(ctx, args[1]), string_of(ctx, args[2])
     words: list[bytes] = []
     shortest = 0

@@ -96,7 +96,7 @@ def _set_key_access(args: Args) -> str:
     find_level=level_of_words("IFEQ IFNE IFDEQ IFDNE", 3),
 )  # fmt: skip
 def set_(ctx: Context, args: Args) -> Reply:
-    """Stores a string, with a condition or deadline if asked."""
+    """Stores a string, optionally with a condition or an expiry time."""
     if len(args) == 3:
         _store(ctx, args[1], args[2])
         return OK
@@ -169,7 +169,7 @@ def setnx(ctx: Context, args: Args) -> Reply:
     keeps_values=True, quick=True,
 )  # fmt: skip
 def setex(ctx: Context, args: Args) -> Reply:
-    """Stores a string that expires after some seconds."""
+    """Stores a string with a TTL in seconds."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
     return OK
 
@@ -179,7 +179,7 @@ def setex(ctx: Context, args: Args) -> Reply:
     keeps_values=True, quick=True,
 )  # fmt: skip
 def psetex(ctx: Context, args: Args) -> Reply:
-    """Stores a string that expires after some ms."""
+    """Stores a string with a TTL in milliseconds."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
     return OK
 

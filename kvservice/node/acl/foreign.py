@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.node.acl.rules import BadRule
+from kvservice.node.acl.rules import NO_DATABASE_RULES, BadRule
 from kvservice.protocol.table import CommandTable
 from kvservice.protocol.unsupported_types import unsupported_type
 
@@ -23,7 +23,6 @@ NAMES: Final = frozenset(
     """.split()
 )
 """Besides the commands of the types that Redan lacks, and of any module, whose names have a dot."""
-NO_DATABASE_RULES: Final = "users cannot be limited to databases (db=, resetdbs); limit their keys instead"
 
 
 def without_foreign(table: CommandTable, rules: list[bytes]) -> list[bytes]:

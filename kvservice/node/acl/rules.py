@@ -45,6 +45,7 @@ USELESS_CHANNELS: Final = (
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
 BAD_DIGEST: Final = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
 NO_FIRST_ARGUMENT: Final = "Allowing first-arg of a subcommand is not supported"
+NO_DATABASE_RULES: Final = "users cannot be limited to databases (db=, resetdbs); limit their keys instead"
 NOT_READ_BACK: Final = "A pattern in a selector cannot end with ')'; write '[)]' to match that character"
 
 _DIGEST: Final = re.compile(rb"[0-9a-f]{64}")
@@ -89,6 +90,8 @@ class Selector:
             simple(self)
         elif keys := _KEYS.fullmatch(rule):
             self._add_keys(*keys.groups())
+        elif word == b"resetdbs" or word.startswith(b"db="):
+            raise BadRule(NO_DATABASE_RULES)
         elif rule[:1] == b"&":
             self._add_channel(rule[1:])
         elif rule[:2] in (b"+@", b"-@"):
@@ -229,6 +232,7 @@ _SIMPLE: Final[dict[bytes, Callable[[Selector], None]]] = {
     b"allchannels": lambda selector: selector._let_channels(True),
     b"&*": lambda selector: selector._let_channels(True),
     b"resetchannels": lambda selector: selector._let_channels(False),
+    b"alldbs": lambda _selector: None,  # Valkey 9.1 writes it, and every user here has all databases
     b"allcommands": lambda selector: selector._let_commands(True),
     b"+@all": lambda selector: selector._let_commands(True),
     b"nocommands": lambda selector: selector._let_commands(False),

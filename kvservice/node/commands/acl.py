@@ -176,7 +176,7 @@ def cat(call: ServerCall, args: Args) -> Reply:
 
 @command("acl|deluser username+", "admin noscript loading stale", since="6.0.0")
 def deluser(call: ServerCall, args: Args) -> Reply | Pending:
-    """Removes users, and ends their connections."""
+    """Removes users, and closes their connections."""
     if DEFAULT in args[2:]:
         raise RequestError("The 'default' user cannot be removed")
     pending, names = Pending(), [*dict.fromkeys(map(bytes, args[2:]))]
@@ -196,7 +196,7 @@ def deluser(call: ServerCall, args: Args) -> Reply | Pending:
 
 @command("acl|dryrun username command [arg+]", "admin noscript loading stale", since="7.0.0")
 def dryrun(call: ServerCall, args: Args) -> Reply:
-    """Tells whether a user might run a command."""
+    """Returns whether a user is allowed to run a command."""
     name, command = bytes(args[2]), args[3:]
     user = call.node.rights.find(name)
     if user is None:
@@ -258,7 +258,7 @@ def load(call: ServerCall, _args: Args) -> Pending:
 
 @command("acl|log [operation<count:integer | RESET>]", "admin noscript loading stale", since="6.0.0")
 def log(call: ServerCall, args: Args) -> Reply:
-    """Returns what users were refused."""
+    """Returns recently denied commands and failed logins."""
     if len(args) > 3:
         raise _wrong_count(args)
     noted = call.node.rights.log
@@ -294,7 +294,7 @@ def save(call: ServerCall, _args: Args) -> Reply | Pending:
 
 @command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0")
 def setuser(call: ServerCall, args: Args) -> Reply | Pending:
-    """Makes a user, or changes one."""
+    """Creates a user, or changes its rules."""
     name = bytes(args[2])
     if not name or any(byte in b" \0\t\n\r\v\f" for byte in name):
         raise RequestError("Usernames can't contain spaces or null characters")

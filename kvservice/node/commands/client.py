@@ -82,7 +82,7 @@ def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Reply:
 command.container("client", "Commands about connections.", HELP, since="2.4.0")
 command.add(
     caching, "client|caching mode<YES | NO>", _OPEN, since="6.0.0",
-    summary="Chooses whether the next reads are remembered.",
+    summary="Sets whether the keys of the next command are tracked.",
 )  # fmt: skip
 
 
@@ -93,7 +93,11 @@ def getname(call: ServerCall, _args: Args) -> Reply:
 
 
 command.add(
-    getredir, "client|getredir", _OPEN, since="6.0.0", summary="Returns which connection hears of changes instead."
+    getredir,
+    "client|getredir",
+    _OPEN,
+    since="6.0.0",
+    summary="Returns the id of the connection that receives this one's invalidations.",
 )
 
 
@@ -147,21 +151,21 @@ def _switch(word: bytes) -> bool:
 
 @command("client|no-evict enabled<ON | OFF>", _ADMIN, since="7.0.0")
 def no_evict(call: ServerCall, args: Args) -> Reply:
-    """Spares the connection when memory is short."""
+    """Exempts the connection from client eviction."""
     call.session.no_evict = _switch(args[2])
     return OK
 
 
 @command("client|no-touch enabled<ON | OFF>", _OPEN, since="7.2.0")
 def no_touch(call: ServerCall, args: Args) -> Reply:
-    """Lets reads not count as uses of a key."""
+    """Sets whether the connection's commands update LRU and LFU data."""
     call.session.no_touch = _switch(args[2])
     return OK
 
 
 @command("client|pause timeout:integer [mode<WRITE | ALL>@6.2.0]", _ADMIN, since="3.0.0")
 def pause(call: ServerCall, args: Args) -> Reply:
-    """Holds commands for a time."""
+    """Suspends the commands of all clients for a time."""
     timeout_ms = integer(args[2], "timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise RequestError("timeout is negative")
@@ -220,16 +224,16 @@ def setname(call: ServerCall, args: Args) -> Reply:
 command.add(
     tracking,
     "client|tracking status<ON | OFF> [REDIRECT=client-id:integer] [PREFIX=prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-    _OPEN, since="6.0.0", summary="Tells the connection of changes to what it has read.",
+    _OPEN, since="6.0.0", summary="Turns invalidation messages for client-side caching on or off.",
 )  # fmt: skip
 command.add(
-    trackinginfo, "client|trackinginfo", _OPEN, since="6.2.0", summary="Says how the connection hears of changes."
+    trackinginfo, "client|trackinginfo", _OPEN, since="6.2.0", summary="Returns the tracking options of the connection."
 )
 
 
 @command("client|unblock client-id:integer [timeout_error<TIMEOUT | ERROR>]", _ADMIN, since="5.0.0")
 def unblock(call: ServerCall, args: Args) -> Reply | Pending:
-    """Ends the wait of a blocked connection."""
+    """Unblocks a connection that waits in a blocking command."""
     if len(args) > 4:
         raise RequestError(SYNTAX_ERROR)
     reason = args[3].upper() if len(args) == 4 else b"TIMEOUT"
@@ -241,6 +245,6 @@ def unblock(call: ServerCall, args: Args) -> Reply | Pending:
 
 @command("client|unpause", _ADMIN, since="6.2.0")
 def unpause(call: ServerCall, _args: Args) -> Reply:
-    """Lets held commands go."""
+    """Resumes the commands that CLIENT PAUSE has suspended."""
     call.service.unpause()
     return OK

@@ -78,7 +78,7 @@ command.container("cluster", "Commands about the members, as Redis Cluster has t
 
 @command("cluster|info", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def info(call: ServerCall, _args: Args) -> Reply:
-    """Tells whether all slots are served."""
+    """Returns the state of the cluster."""
     node = call.node
     layout, consensus = _layout(call), node.consensus
     served_count = sum(shard.slot_count for shard in layout if shard.is_served)
@@ -103,7 +103,7 @@ def info(call: ServerCall, _args: Args) -> Reply:
 
 @command("cluster|nodes", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def nodes(call: ServerCall, _args: Args) -> Reply:
-    """Lists the members, as Redis keeps them in a file."""
+    """Lists the members in the format of Redis's nodes.conf."""
     return Verbatim(
         "".join(_line(shard, member) + "\n" for shard in _layout(call) for member in shard.members).encode()
     )
@@ -144,7 +144,7 @@ def _line(shard: ShownShard, member: ShownMember) -> str:
 
 @command("cluster|slots", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def slots(call: ServerCall, _args: Args) -> Reply:
-    """Tells who serves the slots."""
+    """Returns the nodes that serve each range of slots."""
     rows: dict[int, Reply] = {}
     for shard in _layout(call):
         members: list[Reply] = [
@@ -236,38 +236,104 @@ def get_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     return _asked(call, slot, [KEYS_IN_SLOT, b"%d" % slot, b"%d" % count])
 
 
-command.add(refused, "cluster|addslots slot:integer+", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused,
+    "cluster|addslots slot:integer+",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
 command.add(
     refused, "cluster|addslotsrange start-slot_end-slot(start-slot:integer end-slot:integer)+", _CHANGE, since="3.0.0",
-    summary="Is refused.",
+    summary="Always fails, because `redan ctl` manages members and slots.",
 )  # fmt: skip
-command.add(refused, "cluster|bumpepoch", _CHANGE, since="3.0.0", tips="nondeterministic_output", summary="Is refused.")
+command.add(
+    refused,
+    "cluster|bumpepoch",
+    _CHANGE,
+    since="3.0.0",
+    tips="nondeterministic_output",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
 command.add(
     refused, "cluster|count-failure-reports node-id", "admin stale", since="3.0.0", tips="nondeterministic_output",
-    summary="Is refused.",
+    summary="Always fails, because `redan ctl` manages members and slots.",
 )  # fmt: skip
-command.add(refused, "cluster|delslots slot:integer+", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused,
+    "cluster|delslots slot:integer+",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
 command.add(
     refused, "cluster|delslotsrange start-slot_end-slot(start-slot:integer end-slot:integer)+", _CHANGE, since="3.0.0",
-    summary="Is refused.",
+    summary="Always fails, because `redan ctl` manages members and slots.",
 )  # fmt: skip
-command.add(refused, "cluster|failover [options<FORCE | TAKEOVER>]", _CHANGE, since="3.0.0", summary="Is refused.")
-command.add(refused, "cluster|flushslots", _CHANGE, since="3.0.0", summary="Is refused.")
-command.add(refused, "cluster|forget node-id", _CHANGE, since="3.0.0", summary="Is refused.")
-command.add(refused, "cluster|links", "stale", since="3.0.0", tips="nondeterministic_output", summary="Is refused.")
+command.add(
+    refused,
+    "cluster|failover [options<FORCE | TAKEOVER>]",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
+command.add(
+    refused,
+    "cluster|flushslots",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
+command.add(
+    refused,
+    "cluster|forget node-id",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
+command.add(
+    refused,
+    "cluster|links",
+    "stale",
+    since="3.0.0",
+    tips="nondeterministic_output",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
 command.add(
     refused, "cluster|meet ip port:integer [cluster_bus_port:integer@4.0.0]", _CHANGE, since="3.0.0",
-    summary="Is refused.",
+    summary="Always fails, because `redan ctl` manages members and slots.",
 )  # fmt: skip
-command.add(refused, "cluster|replicate node-id", _CHANGE, since="3.0.0", summary="Is refused.")
 command.add(
-    refused, "cluster|reset [hard_soft<HARD | SOFT>]", "admin noscript stale", since="3.0.0", summary="Is refused."
+    refused,
+    "cluster|replicate node-id",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
 )
-command.add(refused, "cluster|saveconfig", _CHANGE, since="3.0.0", summary="Is refused.")
-command.add(refused, "cluster|set-config-epoch config-epoch:integer", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused,
+    "cluster|reset [hard_soft<HARD | SOFT>]",
+    "admin noscript stale",
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
+command.add(
+    refused,
+    "cluster|saveconfig",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
+command.add(
+    refused,
+    "cluster|set-config-epoch config-epoch:integer",
+    _CHANGE,
+    since="3.0.0",
+    summary="Always fails, because `redan ctl` manages members and slots.",
+)
 command.add(
     refused, "cluster|setslot slot:integer subcommand<IMPORTING=node-id | MIGRATING=node-id | NODE=node-id | STABLE>",
-    _CHANGE, since="3.0.0", summary="Is refused.",
+    _CHANGE, since="3.0.0", summary="Always fails, because `redan ctl` manages members and slots.",
 )  # fmt: skip
 
 
@@ -279,15 +345,15 @@ def keyslot(_call: ServerCall, args: Args) -> Reply:
 
 command.add(
     accepted, "asking", "fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Is accepted, and changes nothing.",
+    summary="Has no effect; accepted for Redis Cluster clients.",
 )  # fmt: skip
 command.add(
     accepted, "readonly", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Is accepted, and changes nothing.",
+    summary="Has no effect; accepted for Redis Cluster clients.",
 )  # fmt: skip
 command.add(
     accepted, "readwrite", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
-    summary="Is accepted, and changes nothing.",
+    summary="Has no effect; accepted for Redis Cluster clients.",
 )  # fmt: skip
 
 

@@ -266,7 +266,7 @@ def _read_percentiles(text: str) -> tuple[float, ...]:
 
 @command("config|resetstat", _ADMIN, since="2.0.0")
 def resetstat(call: ServerCall, _args: Args) -> Reply:
-    """Sets counters to zero."""
+    """Resets the statistics."""
     call.node.stats.reset()
     context = call.node.machine.context
     context.hits = 0
@@ -279,7 +279,7 @@ def resetstat(call: ServerCall, _args: Args) -> Reply:
 
 @command("config|rewrite", _ADMIN, since="2.8.0")
 def rewrite(_call: ServerCall, _args: Args) -> Reply:
-    """Is refused: no configuration file is ever written."""
+    """Always fails, because a node never writes its configuration file."""
     raise RequestError("The server is running without a config file")
 
 

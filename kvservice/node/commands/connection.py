@@ -30,7 +30,7 @@ command = CommandGroup("connection", plane=Plane.SERVER)
     tips="request_policy:all_shards response_policy:all_succeeded", while_subscribed=True,
 )  # fmt: skip
 def ping(_ctx: Context, args: Args) -> Reply:
-    """Answers PONG, or the text it is given."""
+    """Returns PONG, or its argument."""
     if len(args) > 2:
         raise RequestError("wrong number of arguments for 'ping' command")
     return PONG if len(args) == 1 else args[1]
@@ -38,7 +38,7 @@ def ping(_ctx: Context, args: Args) -> Reply:
 
 @command("echo message", "loading stale fast", since="1.0.0", level=1, plane=Plane.DATA)
 def echo(_ctx: Context, args: Args) -> Reply:
-    """Answers the text it is given."""
+    """Returns its argument."""
     return args[1]
 
 
@@ -57,7 +57,7 @@ def time(ctx: Context, _args: Args) -> Reply:
 
 @command("auth [username@6.0.0] password", _AT_ANY_TIME, since="1.0.0", needs_connection=True)
 def auth(call: ServerCall, args: Args) -> Reply | Pending:
-    """Authenticates."""
+    """Authenticates the connection."""
     if len(args) > 3:
         raise RequestError(SYNTAX_ERROR)
     if len(args) == 2 and call.node.rights.default.needs_no_password:
@@ -161,7 +161,7 @@ def is_printable(text: bytes) -> bool:
 
 @command("select index:integer", "loading stale fast", since="1.0.0", needs_connection=True)
 def select(call: ServerCall, args: Args) -> Reply:
-    """Chooses the database."""
+    """Selects the database of the connection."""
     number = integer(args[1], NOT_AN_INTEGER)
     if not call.node.machine.context.may_select(number):
         raise RequestError("DB index is out of range")
@@ -178,7 +178,7 @@ def quit_(call: ServerCall, _args: Args) -> Reply:
 
 @command("reset", _AT_ANY_TIME, since="6.2.0", while_subscribed=True, never_queued=True, needs_connection=True)
 def reset(call: ServerCall, _args: Args) -> Reply:
-    """Makes the connection as new."""
+    """Resets the connection to its initial state."""
     session = call.session
     call.service.end_feeds(session)
     forget_settings(session)

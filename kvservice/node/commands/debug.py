@@ -94,7 +94,7 @@ def is_local(session: Session) -> bool:
 
 @command("debug", "admin noscript loading stale", since="1.0.0", arity=-2)
 def debug(call: ServerCall, args: Args) -> Reply | Pending:
-    """Commands for tests of clients."""
+    """Commands for testing."""
     allowed = call.node.config.enable_debug_command
     if allowed == "no" or (allowed == "local" and not is_local(call.session)):
         raise RequestError(REFUSED)

@@ -61,5 +61,5 @@ def render(node: ThisNode, words: Iterable[bytes], session: Session | None = Non
     tips="nondeterministic_output request_policy:all_shards response_policy:special",
 )  # fmt: skip
 def info(call: ServerCall, args: Args) -> Reply:
-    """Describes the node."""
+    """Returns the state and the statistics of the node."""
     return Verbatim(render(call.node, args[1:] or [b"default"], call.session).encode("utf-8", "surrogateescape"))

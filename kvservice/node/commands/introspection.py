@@ -134,7 +134,7 @@ def count(call: ServerCall, _args: Args) -> Reply:
     tips="nondeterministic_output_order",
 )  # fmt: skip
 def docs(call: ServerCall, args: Args) -> Reply:
-    """Documents commands."""
+    """Returns the documentation of commands."""
     table = call.node.table
     specs = [table.named(name) for name in args[2:]] if len(args) > 2 else [*table.specs]
     return {spec.name.encode(): documentation(spec) for spec in specs if spec is not None}
@@ -174,7 +174,7 @@ def getkeys(call: ServerCall, args: Args) -> Reply:
     complexity=_OF_ARGUMENTS,
 )  # fmt: skip
 def getkeysandflags(call: ServerCall, args: Args) -> Reply:
-    """Returns the keys of a command and what is done to them."""
+    """Returns the keys of a command, with their access flags."""
     spec, inner, keys = _keys(call, args)
     return [[key, statuses(words_of_call(spec, inner, at))] for at, key in enumerate(keys)]
 

@@ -60,7 +60,7 @@ command.container("latency", "Commands about latency.", HELP, since="2.8.13")
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )  # fmt: skip
 def doctor(call: ServerCall, _args: Args) -> Reply:
-    """Reports what took too long, in words."""
+    """Returns a report on latency spikes, as text."""
     return Verbatim(report(call.node.stats.latency).encode("utf-8", "surrogateescape"))
 
 
@@ -69,7 +69,7 @@ def doctor(call: ServerCall, _args: Args) -> Reply:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )  # fmt: skip
 def graph(call: ServerCall, args: Args) -> Reply:
-    """Draws the samples of an event."""
+    """Returns a text chart of an event's latency."""
     name = _text(args[2])
     event = call.node.stats.latency.events.get(name)
     if event is None:
@@ -83,7 +83,7 @@ def graph(call: ServerCall, args: Args) -> Reply:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )  # fmt: skip
 def histogram(call: ServerCall, args: Args) -> Reply:
-    """Returns how long commands took.
+    """Returns the latency distribution of commands.
 
     The name of a container stands for its subcommands.
     """
@@ -105,7 +105,7 @@ def histogram(call: ServerCall, args: Args) -> Reply:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )  # fmt: skip
 def history(call: ServerCall, args: Args) -> Reply:
-    """Returns the samples of an event."""
+    """Returns the latency samples of an event."""
     event = call.node.stats.latency.events.get(_text(args[2]))
     return [] if event is None else [[sample.unix_s, sample.milliseconds] for sample in event.samples]
 
@@ -115,7 +115,7 @@ def history(call: ServerCall, args: Args) -> Reply:
     tips="nondeterministic_output request_policy:all_nodes response_policy:special",
 )  # fmt: skip
 def latest(call: ServerCall, _args: Args) -> Reply:
-    """Returns the newest sample of every event."""
+    """Returns the newest latency sample of every event."""
     return [
         [name.encode(), event.samples[-1].unix_s, event.samples[-1].milliseconds, event.max_ms]
         for name, event in call.node.stats.latency.events.items()
@@ -127,7 +127,7 @@ def latest(call: ServerCall, _args: Args) -> Reply:
     tips="request_policy:all_nodes response_policy:all_succeeded",
 )  # fmt: skip
 def reset(call: ServerCall, args: Args) -> Reply:
-    """Removes samples."""
+    """Removes latency samples."""
     return call.node.stats.latency.forget([_text(name) for name in args[2:]])
 
 

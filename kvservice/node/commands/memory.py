@@ -101,7 +101,7 @@ command.container("memory", "Commands about memory.", HELP, since="4.0.0")
     "memory|doctor", "", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
 )
 def doctor(call: ServerCall, _args: Args) -> Reply:
-    """Reports memory problems, in words."""
+    """Returns a report on memory problems, as text."""
     return Verbatim(report(call.node, resident_bytes()).encode())
 
 
@@ -135,7 +135,7 @@ def report(node: ThisNode, rss_bytes: int) -> str:
     tips="nondeterministic_output request_policy:all_shards response_policy:special",
 )  # fmt: skip
 def malloc_stats(_call: ServerCall, _args: Args) -> Reply:
-    """Returns what the allocator tells of itself."""
+    """Returns the statistics of the allocator."""
     blocks = sys.getallocatedblocks()
     return Verbatim(f"pymalloc: {blocks} blocks allocated, process {human_size(resident_bytes())}\n".encode())
 
@@ -155,7 +155,7 @@ def purge(_call: ServerCall, _args: Args) -> Reply:
     "memory|stats", "", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
 )
 def stats(call: ServerCall, _args: Args) -> Reply:
-    """Returns where memory goes."""
+    """Returns a breakdown of the node's memory use."""
     reading = Reading(call.node)
     known = dict(section_fields("Memory", reading))
     fields: dict[Reply, Reply] = {name.encode(): known[field] for name, field in STATS.items()}  # type: ignore[misc]
@@ -171,7 +171,7 @@ def stats(call: ServerCall, _args: Args) -> Reply:
 
 @command("memory|usage key:0 [SAMPLES=count:integer]", "readonly", keys="RO", since="4.0.0")
 def usage(call: ServerCall, args: Args) -> Reply:
-    """Returns the memory of a key.
+    """Returns the bytes that a key and its value use.
 
     The figure includes the key's share of its slot's dict.
     """

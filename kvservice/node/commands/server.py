@@ -1,6 +1,6 @@
 """The commands about the node: snapshots, shutdown, its role, and waiting for replication.
 
-SAVE, BGSAVE and BGREWRITEAOF all take a snapshot, which is what compacts the log. REPLICAOF, FAILOVER and SYNC belong
+SAVE, BGSAVE and BGREWRITEAOF all take a snapshot, which is what compacts the log. REPLICAOF, FAILOVER and PSYNC belong
 to Redis's replication, which Raft replaces. They are refused with a reason, unless they ask for what is already the
 case.
 
@@ -14,7 +14,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.errors import RequestError
+from kvservice.errors import NoPermission, RequestError
 from kvservice.node.cluster_shape import followers
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Status
@@ -22,7 +22,11 @@ from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
 _SAVING: Final = "admin noscript no_async_loading"
-_COPIED: Final = "nodes copy each other through the consensus log"
+_COPIED: Final = "nodes replicate through the Raft log"
+_NO_REPLICAS: Final = (
+    "a Redis replica cannot follow Redan; copy the data with `redan export` or `redis-cli --rdb`, and see "
+    "docs/migrate.md to follow later writes"
+)
 _NO_MODULES: Final = "there are no modules; write functions in Lua"
 
 command = CommandGroup("server", plane=Plane.SERVER)
@@ -41,7 +45,7 @@ def save(call: ServerCall, _args: Args) -> Pending:
 
 @command("bgsave [SCHEDULE@3.2.2]", _SAVING, since="1.0.0")
 def bgsave(call: ServerCall, args: Args) -> Reply:
-    """Takes a snapshot."""
+    """Starts a snapshot in the background."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise RequestError(SYNTAX_ERROR)
     # SCHEDULE waits for a rewrite of the AOF in Redis, never for another save; there is no such rewrite here.
@@ -53,7 +57,7 @@ def bgsave(call: ServerCall, args: Args) -> Reply:
 
 @command("bgrewriteaof", _SAVING, since="1.0.0")
 def bgrewriteaof(call: ServerCall, _args: Args) -> Reply:
-    """Takes a snapshot, after which the log is cut."""
+    """Starts a snapshot, after which the log is compacted."""
     if call.node.snapshots.in_progress:
         raise RequestError("Background append only file rewriting already in progress")
     call.node.save()
@@ -108,7 +112,7 @@ def role(call: ServerCall, _args: Args) -> Reply:
     tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
 )  # fmt: skip
 def wait(call: ServerCall, args: Args) -> Reply | Pending:
-    """Waits for copies of the writes."""
+    """Blocks until replicas have the connection's writes."""
     wanted = integer(args[1])
     timeout_ms = _timeout_ms(args[2])
     if len(call.node.group.members()) == 1:
@@ -127,7 +131,7 @@ def wait(call: ServerCall, args: Args) -> Reply | Pending:
     categories="connection", tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
 )  # fmt: skip
 def waitaof(call: ServerCall, args: Args) -> Reply | Pending:
-    """Waits for disks.
+    """Blocks until the connection's writes are on disk.
 
     Writes are answered after their sync with ``fsync = always`` only; with the others nobody can tell here.
     """
@@ -166,7 +170,7 @@ def replicaof(_call: ServerCall, args: Args) -> Reply:
     """Accepts NO ONE only."""
     if [word.upper() for word in args[1:]] == [b"NO", b"ONE"]:
         return OK
-    raise RequestError(f"{args[0].decode().upper()} is not supported: nodes copy each other through the consensus log")
+    raise RequestError(f"{args[0].decode().upper()} is not supported: nodes replicate through the Raft log")
 
 
 command.add(
@@ -175,20 +179,36 @@ command.add(
 )  # fmt: skip
 command.refuse(
     "failover [TO=target(host port:integer [FORCE])] [ABORT] [TIMEOUT=milliseconds:integer]", "admin noscript stale",
-    f"{_COPIED}; `redan ctl transfer` hands over", since="6.2.0",
+    f"{_COPIED}; `redan ctl transfer` moves the leadership", since="6.2.0",
 )  # fmt: skip
 command.refuse(
-    "psync replicationid offset:integer", "admin noscript no_async_loading no_multi",
-    f"{_COPIED}; `redan serve --join` adds one", since="2.8.0", arity=-3, needs_connection=True,
+    "psync replicationid offset:integer", "admin noscript no_async_loading no_multi", _NO_REPLICAS, since="2.8.0",
+    arity=-3, needs_connection=True,
 )  # fmt: skip
-command.refuse(
-    "sync", "admin noscript no_async_loading no_multi", f"{_COPIED}; `redan serve --join` adds one", since="1.0.0",
-    needs_connection=True,
-)  # fmt: skip
-command.refuse(
-    "replconf", "admin noscript loading stale allow_busy", f"{_COPIED}; `redan serve --join` adds one", since="3.0.0",
-    arity=-1, needs_connection=True,
-)  # fmt: skip
+
+
+@command("replconf", "admin noscript loading stale allow_busy", since="3.0.0", arity=-1, needs_connection=True)
+def replconf(call: ServerCall, args: Args) -> Reply:
+    """Prepares the connection for the SYNC of `redis-cli --rdb`."""
+    words = [word.lower() for word in args[1:]]
+    if words == [b"rdb-only", b"1"]:
+        call.session.wants_only_rdb = True
+    elif words[:1] == [b"rdb-filter-only"]:
+        raise RequestError("REPLCONF rdb-filter-only is not supported: use FUNCTION DUMP")
+    elif words[:1] != [b"capa"]:
+        raise RequestError(f"REPLCONF is not supported: {_NO_REPLICAS}")
+    return OK
+
+
+@command("sync", "admin noscript no_async_loading no_multi", since="1.0.0", needs_connection=True)
+def sync(call: ServerCall, _args: Args) -> Pending:
+    """Sends an RDB file of all keys and functions, for `redis-cli --rdb`."""
+    # A replica whose PSYNC was refused tries SYNC, and would then wait for writes that never come.
+    if not call.session.wants_only_rdb:
+        raise RequestError(f"SYNC is not supported: {_NO_REPLICAS}")
+    if call.session.forbids is not None:
+        raise NoPermission("an RDB file holds everything, so it needs a user with the rules +@all ~* &*")
+    return call.node.send_rdb(call.session)
 
 
 def _migrated_keys(args: Args) -> Sequence[bytes]:
@@ -203,15 +223,25 @@ def _migrated_keys(args: Args) -> Sequence[bytes]:
 
 
 command.refuse(
-    "migrate", "write", "nodes call no other servers; take values with DUMP here, and give them to RESTORE there",
+    "migrate", "write", "nodes do not connect to other servers; use DUMP here, and RESTORE on the other server",
     since="2.6.0", arity=-6, group="generic", categories="keyspace dangerous", tips="nondeterministic_output",
     positions=KeySpec(3, 3), keys="RW access delete, RW access delete incomplete", find_keys=_migrated_keys,
     more_keys=(KeysAfter("KEYS", -2, last=-1),),
 )  # fmt: skip
-command.refuse(
-    "restore-asking", "write denyoom asking", "slots never move; use RESTORE", since="3.0.0", arity=-4, group="generic",
-    categories="keyspace dangerous", positions=KeySpec(1, 1), keys="OW update",
+
+
+@command(
+    "restore-asking", "write denyoom asking", since="3.0.0", arity=-4, group="generic", categories="keyspace dangerous",
+    positions=KeySpec(1, 1), keys="OW update", runs_as=b"RESTORE",
 )  # fmt: skip
+def restore_asking(_call: ServerCall, _args: Args) -> Reply:
+    """Runs RESTORE, for a MIGRATE from a Redis Cluster.
+
+    Only a script gets here, because its commands do not pass admission.
+    """
+    raise RequestError("RESTORE-ASKING cannot be used here; use RESTORE")
+
+
 command.container(
     "module", "Commands about modules.", "LIST\n    Return the loaded modules: there are none.", since="4.0.0"
 )

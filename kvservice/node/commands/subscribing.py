@@ -83,13 +83,13 @@ def _leaving(kind: bytes) -> ServerHandler:
 command.add(
     _joining(CHANNEL), "subscribe channel+", "pubsub noscript loading stale", since="2.0.0",
     complexity="O(N) where N is the number of names", while_subscribed=True, channels=slice(1, None),
-    needs_connection=True, summary="Hears what is published to channels.",
+    needs_connection=True, summary="Subscribes to channels.",
 )  # fmt: skip
 command.add(
     _joining(PATTERN), "psubscribe pattern(pattern:pattern)+", "pubsub noscript loading stale", since="2.0.0",
     complexity="O(N) where N is the number of names", while_subscribed=True, channels=slice(1, None),
     has_channel_patterns=True, needs_connection=True,
-    summary="Hears what is published to channels that match patterns.",
+    summary="Subscribes to the channels that match patterns.",
 )  # fmt: skip
 
 
@@ -100,28 +100,28 @@ def _no_keys(_args: Args) -> Args:
 command.add(
     _join_shard_channels, "ssubscribe shardchannel+", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
     positions=ALL_KEYS, complexity="O(N) where N is the number of names", find_keys=_no_keys, while_subscribed=True,
-    channels=slice(1, None), needs_connection=True, summary="Hears what is published to channels of shards.",
+    channels=slice(1, None), needs_connection=True, summary="Subscribes to shard channels.",
 )  # fmt: skip
 command.add(
     _leaving(CHANNEL), "unsubscribe [channel+]", "pubsub noscript loading stale", since="2.0.0",
     complexity="O(N) where N is the number of names", while_subscribed=True, needs_connection=True,
-    summary="Hears channels no more.",
+    summary="Unsubscribes from channels.",
 )  # fmt: skip
 command.add(
     _leaving(PATTERN), "punsubscribe [pattern:pattern+]", "pubsub noscript loading stale", since="2.0.0",
     complexity="O(N) where N is the number of names", while_subscribed=True, needs_connection=True,
-    summary="Hears channels that match patterns no more.",
+    summary="Unsubscribes from patterns.",
 )  # fmt: skip
 command.add(
     _leaving(SHARD), "sunsubscribe [shardchannel+]", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
     positions=ALL_KEYS, complexity="O(N) where N is the number of names", find_keys=_no_keys, while_subscribed=True,
-    needs_connection=True, summary="Hears channels of shards no more.",
+    needs_connection=True, summary="Unsubscribes from shard channels.",
 )  # fmt: skip
 
 
 @command("monitor", "admin noscript loading stale", since="1.0.0", group="server", needs_connection=True)
 def monitor(call: ServerCall, args: Args) -> Reply:
-    """Shows what other clients do."""
+    """Streams every command that the node receives."""
     _check_feeds(call, args)
     if call.session.transaction is not None:
         raise RequestError("MONITOR isn't allowed for DENY BLOCKING client")

@@ -35,7 +35,7 @@ command.add(_taken_before, "multi", _AT_ANY_TIME, since="1.2.0", needs_connectio
     needs_connection=True,
 )  # fmt: skip
 def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
-    """Runs a transaction.
+    """Runs the commands that were queued since MULTI.
 
     This function runs only if the transaction holds node commands.
     """
@@ -44,17 +44,17 @@ def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
 
 command.add(
     _taken_before, "discard", _AT_ANY_TIME, since="2.0.0", complexity="O(N), when N is the number of queued commands",
-    quick=True, needs_connection=True, summary="Drops a transaction.",
+    quick=True, needs_connection=True, summary="Discards the commands that were queued since MULTI.",
 )  # fmt: skip
 command.add(
     _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=2, complexity="O(1) for every key.",
-    quick=True, needs_connection=True, summary="Lets EXEC run nothing if a key is changed before.",
+    quick=True, needs_connection=True, summary="Makes the next EXEC fail if one of the keys changes.",
 )  # fmt: skip
 
 
 @command("unwatch", _AT_ANY_TIME, since="2.2.0", level=2, needs_connection=True)
 def unwatch(_call: ServerCall, _args: Args) -> Reply:
-    """Watches no key any more.
+    """Stops watching all keys.
 
     This function runs only inside a transaction, where EXEC has already ended the watch.
     """

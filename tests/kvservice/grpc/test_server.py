@@ -15,6 +15,7 @@ import grpc
 import pytest
 import pytest_asyncio
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvservice.grpc import server
 from kvservice.settings.values import HostPort
@@ -242,6 +243,16 @@ async def test_a_tool_without_the_sources_finds_and_calls_everything(node: Node,
     assert "redan.kv.v1.KVService/Pipeline" in methods
     answer = await buf_curl(running, *reflected, "--data", '{"key": "Z3JlZXRpbmc="}', "/redan.kv.v1.KVService/Get")
     assert json.loads(answer)["value"] == "aGVsbG8="
+
+
+async def test_reflection_finds_a_method_by_its_full_name(node):
+    names = ["redan.kv.v1.KVService.Get", "redan.kv.v1.GetRequest", "redan.kv.v1.KVService.Missing", "Get"]
+    requests = [reflection_pb2.ServerReflectionRequest(file_containing_symbol=name) for name in names]
+    call = reflection_pb2_grpc.ServerReflectionStub(node[1].channel).ServerReflectionInfo(iter(requests))
+    method, message, *missing = [response async for response in call]
+    assert method.file_descriptor_response.file_descriptor_proto[0] == kv_pb2.DESCRIPTOR.serialized_pb
+    assert message.file_descriptor_response == method.file_descriptor_response
+    assert [response.error_response.error_code for response in missing] == 2 * [grpc.StatusCode.NOT_FOUND.value[0]]
 
 
 async def test_reflection_can_be_turned_off() -> None:

@@ -1,0 +1,5 @@
+"""Runs Redan for the tests of your own program; see docs/testing.md."""
+
+from redan_testing.cluster import Cluster, ClusterError, Node
+
+__all__ = ["Cluster", "ClusterError", "Node"]

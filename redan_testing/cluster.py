@@ -1,0 +1,107 @@
+"""The handle of a local cluster. The nodes belong to a supervisor process (redan_testing/supervisor)."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Lock
+from typing import Any, Self
+
+
+class ClusterError(RuntimeError):
+    """A node did not start, or the cluster did not get a leader in time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """The addresses of one node. They stay the same when it restarts."""
+
+    name: str
+    host: str
+    port: int
+    """The port for Redis clients."""
+    grpc_address: str
+    http_url: str
+    log_path: Path
+    """The node's log, until the cluster is closed."""
+
+    @property
+    def redis_url(self) -> str:
+        """The address for Redis clients, as a URL."""
+        return f"redis://{self.host}:{self.port}"
+
+
+class Cluster:
+    """Starts nodes on free ports of this machine, and waits until they are ready.
+
+    ``settings`` are those of docs/settings.md, as in ``Cluster(3, maxmemory="100mb")``. ``cluster_enabled`` is "never"
+    unless you set it. ``timeout`` limits each wait, in seconds. The nodes and their files are removed by ``close``, or
+    when this process ends in any way.
+    """
+
+    def __init__(self, nodes: int = 3, *, timeout: float = 60.0, **settings: str | int | float | Path) -> None:
+        if nodes < 1:
+            raise ValueError(f"nodes must be at least 1, got {nodes}")
+        flags = [
+            f"--{name.replace('_', '-')}={value}" for name, value in {"cluster_enabled": "never", **settings}.items()
+        ]
+        self._lock = Lock()
+        # In a session of its own, it survives a signal to the process group of the tests, and can clean up.
+        self._supervisor = subprocess.Popen(
+            [sys.executable, "-m", "redan_testing.supervisor", str(timeout), str(nodes), *flags],
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True,
+        )  # fmt: skip
+        try:
+            self.nodes = tuple(Node(*addresses, Path(log)) for *addresses, log in self._ask("start"))
+        except BaseException:
+            self.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    def leader(self) -> Node:
+        """Wait until all running nodes are ready and one of them is the leader, and return that one."""
+        name = self._ask("leader")
+        return next(node for node in self.nodes if node.name == name)
+
+    def kill(self, node: Node) -> None:
+        """Kill a node with SIGKILL. Its data stays."""
+        self._ask("kill", node.name)
+
+    def kill_leader(self) -> Node:
+        """Kill the leader with SIGKILL and return it, without waiting for the next one."""
+        leader = self.leader()
+        self.kill(leader)
+        return leader
+
+    def restart(self, node: Node) -> None:
+        """Kill a node if it runs, and start it again. If a majority then runs, wait until it is ready."""
+        self._ask("restart", node.name)
+
+    def close(self) -> None:
+        """Kill all nodes and remove their files. A second call does nothing."""
+        if self._supervisor.returncode is None:
+            # The end of the input is not enough, because a forked child of this process may hold the pipe open.
+            with suppress(BrokenPipeError):
+                self._supervisor.communicate("close\n")
+
+    def _ask(self, *words: str) -> Any:
+        supervisor = self._supervisor
+        assert supervisor.stdin is not None
+        assert supervisor.stdout is not None
+        with self._lock:
+            if supervisor.poll() is not None:
+                raise ClusterError("the cluster is closed")
+            print(*words, file=supervisor.stdin, flush=True)
+            error, result = json.loads(supervisor.stdout.readline() or '["the cluster is closed", null]')
+        if error:
+            raise ClusterError(error)
+        return result

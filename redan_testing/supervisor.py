@@ -1,0 +1,132 @@
+"""The process that owns the nodes of a ``Cluster`` and their directory. Arguments: TIMEOUT NODES [FLAG...].
+
+It reads one request from each line of its input, and writes the JSON of an error and a result for each.
+
+Guarantees: it kills the nodes and removes the directory on `close`, on SIGTERM, and when its parent has ended, even by
+SIGKILL.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import monotonic, sleep
+from typing import Final
+
+from kvservice.cli.local_cluster import HOST, LocalCluster, LocalNode, NoCluster
+
+POLL_SECONDS: Final = 0.05
+PARENT: Final = os.getppid()
+
+
+class Supervisor:
+    """Carries out the requests. Its methods raise NoCluster."""
+
+    def __init__(self, cluster: LocalCluster, flags: Sequence[str], timeout_seconds: float) -> None:
+        self._cluster = cluster
+        self._flags = flags
+        self._timeout_seconds = timeout_seconds
+        self._running = {node.name: node for node in cluster.nodes}
+        self._nodes = dict(self._running)
+
+    def start(self) -> list[tuple[str, str, int, str, str, str]]:
+        """Start all nodes, and return the fields of each ``Node``."""
+        self._cluster.start(self._flags)
+        self.leader()
+        return [_describe(node) for node in self._cluster.nodes]
+
+    def leader(self) -> str:
+        """Return the name of the leader."""
+        if not self._has_majority():
+            raise NoCluster(f"{len(self._running)} of {len(self._nodes)} nodes run, too few to elect a leader")
+        leaders: list[str] = []
+
+        def has_one_leader() -> bool:
+            leaders[:] = [name for name, node in self._running.items() if node.is_leader()]
+            return len(leaders) == 1 and all(node.is_ready() for node in self._running.values())
+
+        self._wait_until(has_one_leader)
+        return leaders[0]
+
+    def kill(self, name: str) -> None:
+        """Kill a node if it runs."""
+        self._running.pop(name, self._nodes[name]).kill()
+
+    def restart(self, name: str) -> None:
+        """Kill a node and start it again."""
+        self.kill(name)
+        self._nodes[name].start_again()
+        self._running[name] = self._nodes[name]
+        if self._has_majority():
+            self.leader()
+
+    def _has_majority(self) -> bool:
+        return 2 * len(self._running) > len(self._nodes)
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        deadline = monotonic() + self._timeout_seconds
+        while not condition():
+            _exit_with_parent()
+            for name, node in self._running.items():
+                if (code := node.exit_code()) is not None:
+                    raise NoCluster("\n".join([f"{name} has exited with code {code}:", *node.last_lines()]))
+            if monotonic() > deadline:
+                raise NoCluster(f"the nodes are not ready after {self._timeout_seconds:g} s")
+            sleep(POLL_SECONDS)
+
+
+def _describe(node: LocalNode) -> tuple[str, str, int, str, str, str]:
+    ports = node.ports
+    return (
+        node.name,
+        HOST,
+        ports["resp"],
+        f"{HOST}:{ports['grpc']}",
+        f"http://{HOST}:{ports['admin']}",
+        str(node.log_path),
+    )
+
+
+def _exit_with_parent() -> None:
+    if os.getppid() != PARENT:
+        sys.exit()
+
+
+def _serve(supervisor: Supervisor) -> None:
+    while True:
+        while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
+            _exit_with_parent()
+        request, *arguments = sys.stdin.readline().split() or ["close"]
+        if request == "close":
+            return
+        try:
+            reply = "", getattr(supervisor, request)(*arguments)
+        except NoCluster as error:
+            reply = str(error), None
+        os.write(sys.stdout.fileno(), json.dumps(reply).encode() + b"\n")
+
+
+def main(timeout: str, nodes: str, *flags: str) -> None:
+    """Run a cluster until it is no longer needed."""
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit())
+    with TemporaryDirectory(prefix="redan-test-") as directory:
+        cluster = LocalCluster(Path(directory), int(nodes))
+        try:
+            with suppress(BrokenPipeError):
+                _serve(Supervisor(cluster, flags, float(timeout)))
+        finally:
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            for node in cluster.nodes:
+                node.kill()
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

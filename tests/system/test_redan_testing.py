@@ -1,0 +1,90 @@
+"""The package with which users run nodes in their own tests."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import redis
+
+from redan_testing import Cluster, ClusterError
+from tests.harness.process import ROOT, TIMEOUT_S
+
+FIXTURE_EXAMPLE, API_EXAMPLE = (
+    block.removeprefix("python\n") for block in (ROOT / "docs" / "testing.md").read_text().split("```")[1::2]
+)
+
+
+@pytest.fixture
+def temporary(tmp_path, monkeypatch):
+    """The directory for the temporary files of child processes."""
+    (folder := tmp_path / "temporary").mkdir()
+    monkeypatch.setenv("TMPDIR", str(folder))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    return folder
+
+
+def processes_in(folder):
+    """Return the ids of the processes that were started with this TMPDIR."""
+    found = []
+    for environment in Path("/proc").glob("[0-9]*/environ"):
+        try:
+            if f"TMPDIR={folder}\0".encode() in environment.read_bytes():
+                found.append(int(environment.parent.name))
+        except OSError:
+            continue
+    return found
+
+
+def test_the_examples_of_the_manual_pass_and_leave_nothing_behind(tmp_path, temporary):
+    assert len(FIXTURE_EXAMPLE.splitlines()) <= 15
+    (tmp_path / "test_queue.py").write_text(FIXTURE_EXAMPLE)
+    for arguments, expected in (
+        (["-m", "pytest", "-p", "no:asyncio", "-W", "error"], "1 passed"),
+        (["-c", API_EXAMPLE], "redis://127.0.0.1:"),
+    ):
+        ran = subprocess.run([sys.executable, *arguments], cwd=tmp_path, capture_output=True, text=True, timeout=120)
+        assert (ran.returncode, expected in ran.stdout) == (0, True), ran.stdout + ran.stderr
+    assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
+
+
+@pytest.mark.parametrize("moment", ["starting", "ready"])
+def test_a_test_run_that_is_killed_leaves_no_process_and_no_file(temporary, moment):
+    program = "import redan_testing, time; cluster = redan_testing.Cluster(3); print(flush=True); time.sleep(300)"
+    deadline = time.monotonic() + 2 * TIMEOUT_S
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, start_new_session=True) as run:
+        try:
+            if moment == "ready":
+                run.stdout.readline()
+            while len(processes_in(temporary)) < 5:
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+        finally:
+            os.killpg(run.pid, signal.SIGKILL)
+    while processes_in(temporary):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    assert list(temporary.iterdir()) == []
+
+
+def test_a_single_node_keeps_its_data_and_address_through_a_restart(temporary):
+    with Cluster(1, requirepass="secret") as cluster:
+        [node] = cluster.nodes
+        with redis.Redis(node.host, node.port, password="secret") as client:
+            client.set("city", "Riga")
+            assert cluster.kill_leader() == node
+            with pytest.raises(ClusterError, match="0 of 1 nodes run"):
+                cluster.leader()
+            cluster.restart(node)
+            assert client.get("city") == b"Riga"
+    with pytest.raises(ClusterError, match="closed"):
+        cluster.leader()
+
+
+def test_a_wrong_setting_is_named(temporary):
+    with pytest.raises(ClusterError, match="maxmemory"):
+        Cluster(1, maxmemory="plenty")
+    assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
