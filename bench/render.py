@@ -26,7 +26,7 @@ from bench.lib.report import RESULTS, ROOT
 from bench.redis.compare import SECTIONS, TITLES
 
 PAGES: Final = ("README.md", "docs/performance.md", "docs/decisions.md")
-LOADS: Final = ("throughput", "limits", "connections", "grpc")
+LOADS: Final = ("throughput", "limits", "connections", "commands", "feeds", "grpc", "servers")
 """Parts whose figures are loads: one row for each."""
 APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "one-node": partial(apps.beside_peers, nodes=1),

@@ -22,7 +22,7 @@ from kvservice.settings.config import SETTINGS
 ROOT = Path(__file__).resolve().parents[1]
 DOCUMENTS = sorted(
     path
-    for pattern in ("*.md", "docs/*.md", "tests/*.md", "helm/redan/*.md", "clients/*/README.md")
+    for pattern in ("*.md", "docs/**/*.md", "tests/*.md", "helm/redan/*.md", "clients/*/README.md")
     for path in ROOT.glob(pattern)
     if not path.name.startswith(".")
 )
@@ -195,7 +195,9 @@ def test_the_rates_in_the_readme_were_measured() -> None:
 
 
 def test_settings_that_are_explained_exist() -> None:
-    named = first_cells(section_of(RUN, "Settings")) | first_cells(section_of(RUN, "Ports"))
+    named = first_cells(section_of(RUN.with_name("production.md"), "Settings to review")) | first_cells(
+        section_of(RUN, "Ports")
+    )
     assert len(named) > 6
     assert named <= set(SETTINGS)
 

@@ -58,3 +58,19 @@ def test_the_package_brings_what_the_program_reads_beside_its_code() -> None:
 def test_the_server_can_be_installed_on_python_3_11_and_later() -> None:
     served = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
     assert list(served.filter(["3.10", "3.11", "3.13.5", "3.14"])) == ["3.11", "3.13.5", "3.14"]
+
+
+@pytest.mark.parametrize(
+    ("name", "pattern"),
+    [
+        ("helm/redan/Chart.yaml", r'^(?:version|appVersion): "?([^"\n]+)'),
+        ("Dockerfile", r"^ARG VERSION=(.+)"),
+        ("clients/python/pyproject.toml", r'^version = "(.+)"'),
+        ("CHANGELOG.md", r"\A(?:(?!^## ).*\n)+## \[(.+)]"),
+        ("README.md", r"/redan:(\S+)"),
+        ("SECURITY.md", r"newest release, (\S+),"),
+    ],
+)
+def test_every_copy_of_the_version_is_that_of_pyproject(name, pattern):
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert set(re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)) == {version}

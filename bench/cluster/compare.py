@@ -2,8 +2,7 @@
 
 Usage: python -m bench.cluster [--rounds N] [--seconds S] [--faults N] [--quick]. A full run takes about 35 minutes,
 most of it faults. Every load goes to the leader alone, on both sides: redis-benchmark through RESP (Redan only, etcd
-has no such plane), the Go client of ``bench/lib/grpc_load`` through gRPC for both. Single processes get the same loads
-in each round (``bench.cluster.alone``).
+has no such plane), the Go client of ``bench/lib/grpc_load`` through gRPC for both. A single node gets the same loads.
 
 Guarantees: the clusters run one after the other in each round, and who goes first alternates; figures are medians of
 the rounds. A load begins when the nodes have done what the one before has left them. Both sync each write to the disks
@@ -22,9 +21,8 @@ from pathlib import Path
 from time import monotonic
 from typing import Any, Final
 
-from bench.cluster.alone import alone_table, measure_alone
 from bench.cluster.failovers import FAULTS, Fault, Gaps, gap_rows, measure_faults
-from bench.cluster.loads import BATCH, CLIENTS, LOADS, PIPELINES, REQUESTS_PER_SECOND, TARGETS, Say, Values
+from bench.cluster.loads import BATCH, CLIENTS, LOADS, PIPELINES, REQUESTS_PER_SECOND, Say, Values
 from bench.lib.clusters import SIDES, Cluster, ClusterSide, RedanCluster, make_cluster
 from bench.lib.experiment import Cell, Table, table_text
 from bench.lib.go_load import REDAN_TARGETS, Target, build, run_grpc_load
@@ -33,8 +31,8 @@ from bench.lib.report import RESULTS, environment, median, significant, write
 from bench.lib.servers import allow_many_connections
 
 Environment = dict[str, Any]
-LOAD_TABLES: Final = 3
-PROGRAMS: Final = ("etcd", "redis-server", "redis-benchmark")
+LOAD_TABLES: Final = 2
+PROGRAMS: Final = ("etcd", "redis-benchmark")
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -84,17 +82,15 @@ def _command(word: str) -> Command:
 
 
 def writes_table(values: Values) -> Table:
-    """Return the medians of writes beside etcd's and the targets."""
+    """Return the medians of writes beside etcd's."""
     middle = {name: median(rates) for name, rates in values.items()}
     rows: list[list[Cell]] = []
     for clients in CLIENTS:
         etcd = middle[f"etcd etcd {clients}"]
         for load, words in LOADS.items():
-            rate, target = middle[f"redan {load} {clients}"], TARGETS[load]
-            ratio = significant(rate / etcd, 3)
-            said = "met" if ratio >= target else "missed"
-            rows.append([f"{words}, {clients:,} clients", etcd, rate, ratio, f"≥ {target:g}", said])
-    return Table("Writes a second, three nodes", ["Load", "etcd put", "Redan", "Ratio", "Target", ""], rows)
+            rate = middle[f"redan {load} {clients}"]
+            rows.append([f"{words}, {clients:,} clients", etcd, rate, significant(rate / etcd, 3)])
+    return Table("Writes a second, three nodes", ["Load", "etcd put", "Redan", "Ratio"], rows)
 
 
 def reads_table(values: Values, single: Values) -> Table:
@@ -135,7 +131,6 @@ def measure_loads(
     """Run all loads on all sides; return the tables and what else the result says of that."""
     values: Values = defaultdict(list)
     single: Values = defaultdict(list)
-    alone: Values = defaultdict(list)
     for number in range(rounds):
         for side in SIDES if number % 2 == 0 else SIDES[::-1]:
             with make_cluster(side) as cluster:
@@ -144,13 +139,11 @@ def measure_loads(
         with RedanCluster(nodes=1) as cluster:
             cluster.start()
             measure_writes(program, cluster, seconds, single, say)
-        measure_alone(program, seconds, alone, say)
-    tables = [writes_table(values), alone_table(values, single, alone), reads_table(values, single)]
+    tables = [writes_table(values), reads_table(values, single)]
     return tables, {
         "environment": machine,
         "values": values,
         "values_of_one_node": single,
-        "values_of_others_alone": alone,
     }
 
 

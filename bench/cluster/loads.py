@@ -1,4 +1,4 @@
-"""The loads of ``bench.cluster``, what they are called, and what three nodes are to make of them."""
+"""The loads of ``bench.cluster``, and their names."""
 
 from __future__ import annotations
 
@@ -17,8 +17,6 @@ LOADS: Final = {
     "redan-pipeline": f"gRPC Pipeline, batches of {BATCH}",
 }
 """Loads of writes, and how a table spells them."""
-TARGETS: Final = {"set 1": 8.0, "set 16": 20.0, "redan": 1.1, "redan-pipeline": 20.0}
-"""Writes a second of three nodes, as multiples of what three of etcd put."""
 
 Values = dict[str, list[float]]
 """Rates of all rounds, by side, load and number of clients."""

@@ -10,6 +10,7 @@ import json
 import os
 import platform
 import re
+import shutil
 import statistics
 import subprocess
 from collections.abc import Iterable, Sequence
@@ -26,6 +27,8 @@ SCRATCH: Final = ROOT / "build" / "bench"
 """Data directories of measured servers: beside the source, because /tmp is memory on some machines."""
 TOOLS: Final = ROOT / "build" / "bench-tools"
 """What ``make bench-tools`` installs."""
+REDIS_SERVER: Final = shutil.which(TOOLS / "redis" / "bin" / "redis-server") or "redis-server"
+"""The current Redis if it is installed there, and otherwise the system's. Each result names the version."""
 PACKAGES: Final = ("uvloop", "hiredis", "grpcio", "google-crc32c", "zstandard", "msgspec")
 TIMEOUT_SECONDS: Final = 10.0
 
@@ -44,7 +47,7 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
         "versions": {
             "python": platform.python_version(),
             "redan": _package_version("redan"),
-            "redis-server": program_version("redis-server", r"v=(\S+)"),
+            "redis-server": program_version(REDIS_SERVER, r"v=(\S+)"),
             "etcd": program_version("etcd", r"Version: (\S+)"),
             **{name: _package_version(name) for name in PACKAGES},
         },

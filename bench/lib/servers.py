@@ -23,7 +23,7 @@ from time import clock_gettime, monotonic, perf_counter, sleep
 from types import TracebackType
 from typing import Final, Literal, Self
 
-from bench.lib.report import ROOT, SCRATCH
+from bench.lib.report import REDIS_SERVER, ROOT, SCRATCH
 from bench.lib.resp_client import RespClient
 
 Durability = Literal["always", "interval", "os"]
@@ -186,9 +186,7 @@ class Redis(Server):
 
     side = "redis"
 
-    def __init__(
-        self, durability: Durability, options: Sequence[str] = (), program: Path | str = "redis-server"
-    ) -> None:
+    def __init__(self, durability: Durability, options: Sequence[str] = (), program: Path | str = REDIS_SERVER) -> None:
         super().__init__(durability, options)
         self._program = program
 

@@ -1,4 +1,4 @@
-"""Redan beside redis-server: everything that the targets speak of, in one run.
+"""Redan beside redis-server: one node of each, in one run.
 
 Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes about 20 minutes.
 Sections: throughput, limits (of memory; listeners), tls, commands, wakeups, feeds, flood, connections,
@@ -23,7 +23,7 @@ from typing import Any, Final
 from bench.apps import compare as apps
 from bench.lib.comparison import Figures, figure_table
 from bench.lib.load import KEYS
-from bench.lib.report import QUICK_RESULTS, RESULTS, environment, write
+from bench.lib.report import QUICK_RESULTS, REDIS_SERVER, RESULTS, environment, write
 from bench.lib.servers import allow_many_connections
 from bench.redis.default_set import measure_default_set
 from bench.redis.feeds import measure_feeds
@@ -138,8 +138,8 @@ def tables(runs: dict[str, Any]) -> str:
 def main(arguments: list[str]) -> int:
     """Run the sections that are asked for; return the exit code."""
     options = parse(arguments)
-    if shutil.which("redis-server") is None or shutil.which("redis-benchmark") is None:
-        print("redis-server and redis-benchmark are needed: make install, or your system's packages", file=sys.stderr)
+    if shutil.which(REDIS_SERVER) is None or shutil.which("redis-benchmark") is None:
+        print("redis-server and redis-benchmark are needed: make bench-tools debian-bench", file=sys.stderr)
         return 1
     files_max = allow_many_connections()
     started = monotonic()

@@ -21,8 +21,6 @@ COMMANDS: Final[tuple[Command, ...]] = (
     "zpopmin", "lrange_100", "lrange_300", "lrange_500", "lrange_600",
 )  # fmt: skip
 PIPELINES: Final = (1, 16)
-TARGET: Final = 0.8
-RANGES_TARGET: Final = 0.6
 CLIENTS: Final = 50
 ELEMENT_BYTES: Final = 3
 
@@ -53,11 +51,11 @@ def measure_default_set(rounds: int, seconds: float, figures: Figures, say: Call
                             value_bytes=ELEMENT_BYTES,
                         )
                         name = f"{command.upper()}, durable, pipeline {pipeline}"
-                        _record(name, side, load, RANGES_TARGET if "range" in command else TARGET, figures)
+                        _record(name, side, load, figures)
                         say(f"round {round_number + 1}: {side:5} {name}: {load.rate:,.0f}/s, p99 {load.p99_ms:.2f} ms")
 
 
-def _record(name: str, side: Side, load: Load, target: float, figures: Figures) -> None:
-    figures.add(side, load.rate, section="commands", name=name, unit="requests/s", better="higher", target=target)
+def _record(name: str, side: Side, load: Load, figures: Figures) -> None:
+    figures.add(side, load.rate, section="commands", name=name, unit="requests/s")
     figures.add(side, load.p50_ms, section="commands", name=f"{name}: p50", unit="ms")
     figures.add(side, load.p99_ms, section="commands", name=f"{name}: p99", unit="ms")

@@ -20,7 +20,6 @@ from bench.lib.resp_client import encode
 from bench.lib.servers import Server, Side, in_turn, make_server
 from bench.lib.steady_load import run_steady
 
-RATE_TARGET: Final = 0.6
 SUBSCRIBERS: Final = 100
 CHANNEL: Final = b"news"
 MESSAGE: Final = b"x" * 64
@@ -127,6 +126,6 @@ LOADS: Final = {
 
 
 def _record(name: str, side: Side, load: Load, figures: Figures) -> None:
-    figures.add(side, load.rate, section="feeds", name=name, unit="requests/s", better="higher", target=RATE_TARGET)
+    figures.add(side, load.rate, section="feeds", name=name, unit="requests/s")
     figures.add(side, load.p50_ms, section="feeds", name=f"{name}: p50", unit="ms")
     figures.add(side, load.p99_ms, section="feeds", name=f"{name}: p99", unit="ms")

@@ -13,8 +13,6 @@ from bench.lib.report import median
 from bench.lib.servers import Server, in_turn, make_server
 
 PIPELINE: Final = 1000
-DELAY_MS_MAX: Final = 2.0
-"""What the flood may add to the median."""
 REQUESTS: Final = 100_000_000
 """More than there is time for: the flood is ended when the PINGs are counted."""
 
@@ -33,8 +31,7 @@ def measure_flood(rounds: int, seconds: float, figures: Figures, say: Callable[[
                     delay_ms = _under_flood(server, command, seconds) - quiet_ms
                     say(f"round {round_number + 1}: {side:5} PING is {delay_ms:.2f} ms later under {command.upper()}")
                     name = f"{command.upper()}, pipeline {PIPELINE:,}: delay of a PING at the median"
-                    limit = DELAY_MS_MAX if side == "redan" else None
-                    figures.add(side, max(delay_ms, 0.0), section="flood", name=name, unit="ms", limit=limit)
+                    figures.add(side, max(delay_ms, 0.0), section="flood", name=name, unit="ms")
 
 
 def _under_flood(server: Server, command: str, seconds: float) -> float:

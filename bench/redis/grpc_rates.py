@@ -87,7 +87,7 @@ def _measure(name: str, pid: int, port: int, kind: str, plan: GrpcPlan, figures:
     used = cpu_seconds(pid)
     found = run_client(port, kind, plan.seconds)
     used = cpu_seconds(pid) - used
-    figures.add("redan", found["rate"], section="grpc", name=name, unit="operations/s", better="higher")
+    figures.add("redan", found["rate"], section="grpc", name=name, unit="operations/s")
     server_us = used / found["operations"] * 1e6
     figures.add("redan", server_us, section="grpc", name=f"{name}: the server's processor time", unit="us/operation")
     client_us = found["client_cpu_us"]

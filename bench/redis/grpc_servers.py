@@ -4,8 +4,7 @@ The client is h2load (Debian's nghttp2-client), which costs less than either ser
 flight on each. It cannot tell a status of gRPC, so the node's own count of commands says whether the calls did
 anything.
 
-Guarantees: both servers get the same loads in each round, and who goes first alternates; the ratio of a round is that
-of loads that ran one after the other.
+Guarantees: both servers get the same loads in each round, and who goes first alternates.
 Leaves to the caller: a machine that does nothing else.
 """
 
@@ -30,8 +29,6 @@ REQUESTS: Final = {
     "Get": kv_pb2.GetRequest(key=KEY).SerializeToString(),
     "Set": kv_pb2.SetRequest(key=KEY, value=b"v" * 64).SerializeToString(),
 }
-TARGETS: Final = {"Get": 8.0, "Set": 5.0}
-"""Calls a second of the compiled server, as multiples of those of grpc.aio."""
 SERVERS: Final = {"yes": "compiled server", "no": "grpc.aio"}
 """By the setting `grpc_front`."""
 SPARE_SECONDS: Final = 30.0
@@ -50,10 +47,6 @@ def measure_servers(rounds: int, seconds: float, figures: Figures, say: Callable
                 rates[front] = {call: _measure(server, front, call, seconds, figures) for call in REQUESTS}
             told = ", ".join(f"{rate:,.0f} {call}s/s" for call, rate in rates[front].items())
             say(f"round {number + 1}: {SERVERS[front]}: {told}")
-        for call, target in TARGETS.items():
-            ratio = rates["yes"][call] / rates["no"][call]
-            name = f"Unary {call}, the compiled server beside grpc.aio"
-            figures.add("redan", ratio, section=SECTION, name=name, unit="times", better="higher", limit=target)
 
 
 def _measure(server: Redan, front: str, call: str, seconds: float, figures: Figures) -> float:
@@ -67,7 +60,7 @@ def _measure(server: Redan, front: str, call: str, seconds: float, figures: Figu
     if ran < done:
         raise RuntimeError(f"{done} calls were answered and only {ran} commands have run")
     name = f"Unary {call}, {SERVERS[front]}"
-    figures.add("redan", rate, section=SECTION, name=name, unit="calls/s", better="higher")
+    figures.add("redan", rate, section=SECTION, name=name, unit="calls/s")
     figures.add("redan", used / done * 1e6, section=SECTION, name=f"{name}: its processor time", unit="us/call")
     return rate
 

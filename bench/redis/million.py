@@ -23,9 +23,6 @@ from bench.lib.report import ROOT
 from bench.lib.resp_client import VALUE_BYTES, encode, key_of, value_of
 from bench.lib.servers import Redan, Redis, Server, Side, in_turn, make_server
 
-BYTES_TARGET: Final = 1.5
-START_TARGET: Final = 1.5
-STALL_MS_LIMIT: Final = 10.0
 PROBE_SECONDS_MAX: Final = 120.0
 SETTLE_SECONDS_MAX: Final = 5.0
 TTL_SECONDS: Final = range(3_600, 86_400)
@@ -71,7 +68,6 @@ def _memory(plan: MillionPlan, server: Server, figures: Figures) -> None:
         section="memory",
         name=f"{keys}: growth of the process",
         unit="bytes/key",
-        target=BYTES_TARGET,
     )
     figures.add(server.side, counted, section="memory", name=f"{keys}: used_memory", unit="bytes/key")
     figures.add(server.side, before / 2**20, section="memory", name="Empty process", unit="MiB")
@@ -89,7 +85,7 @@ def _with_ttl(plan: MillionPlan, side: Side, figures: Figures) -> None:
             client.run_many(plan.keys, command)
             growth = (settled_rss(server) - before) / plan.keys
         name = f"{plan.keys:,} such keys, each with a TTL: growth of the process"
-        figures.add(side, growth, section="memory", name=name, unit="bytes/key", target=BYTES_TARGET)
+        figures.add(side, growth, section="memory", name=name, unit="bytes/key")
         server.stop()
         _start_figure(plan, figures, side, server.start(keys=plan.keys), "from a snapshot, each with a TTL")
 
@@ -110,14 +106,14 @@ def _stall(plan: MillionPlan, server: Server, figures: Figures) -> None:
     before = _lag_buckets(server)
     found = probed(server.port, plan.control_seconds, plan.keys)
     keys = f"{plan.keys:,} keys"
-    for name, part, field, limit in (
-        (f"Longest wait while {keys} are saved", "snapshot", "max_ms", STALL_MS_LIMIT),
-        (f"99.9th percentile while {keys} are saved", "snapshot", "p999_ms", None),
-        (f"99th percentile while {keys} are saved", "snapshot", "p99_ms", None),
-        ("Longest wait without a snapshot (control)", "control", "max_ms", None),
-        ("99th percentile without a snapshot (control)", "control", "p99_ms", None),
+    for name, part, field in (
+        (f"Longest wait while {keys} are saved", "snapshot", "max_ms"),
+        (f"99.9th percentile while {keys} are saved", "snapshot", "p999_ms"),
+        (f"99th percentile while {keys} are saved", "snapshot", "p99_ms"),
+        ("Longest wait without a snapshot (control)", "control", "max_ms"),
+        ("99th percentile without a snapshot (control)", "control", "p99_ms"),
     ):
-        figures.add(server.side, found[part][field], section="stall", name=name, unit="ms", limit=limit)
+        figures.add(server.side, found[part][field], section="stall", name=name, unit="ms")
     name = f"A snapshot of {keys}, under this load"
     figures.add(server.side, found["snapshot_seconds"], section="stall", name=name, unit="s")
     if before is not None and (after := _lag_buckets(server)) is not None:
@@ -173,4 +169,4 @@ def _start_from_log(plan: MillionPlan, side: Side) -> float:
 
 def _start_figure(plan: MillionPlan, figures: Figures, side: Side, seconds: float, source: str) -> None:
     name = f"Start with {plan.keys:,} keys {source}"
-    figures.add(side, seconds, section="start-up", name=name, unit="s", target=START_TARGET)
+    figures.add(side, seconds, section="start-up", name=name, unit="s")

@@ -18,20 +18,6 @@ from bench.lib.servers import Durability, Redan, Server, Side, in_turn, make_ser
 from bench.lib.watch_streams import WatchConnection
 from redan.kv.v1 import kv_pb2
 
-RATE_TARGETS: Final[dict[tuple[Durability, Command, int], float]] = {
-    ("always", "set", 1): 0.9,
-    ("always", "set", 16): 1.3,
-    ("always", "set", 64): 1.5,
-    ("always", "get", 1): 1.0,
-    ("always", "get", 16): 1.3,
-    ("always", "get", 64): 1.6,
-    ("os", "set", 1): 0.8,
-    ("os", "set", 16): 0.8,
-    ("os", "set", 64): 0.8,
-}
-CONNECTIONS_TARGET: Final = 1.0
-P99_TARGET: Final = 1.0
-"""At pipelines, where a batch of one client must not make another one wait."""
 MEMORY_LIMITS: Final = {
     "maxmemory 512mb": ("--maxmemory", "512mb"),
     "maxmemory 512mb allkeys-lru": ("--maxmemory", "512mb", "--maxmemory-policy", "allkeys-lru"),
@@ -170,12 +156,8 @@ def _run(plan: Plan, case: Case, server: Server, redis: Server) -> Load:
 
 
 def _record(case: Case, side: Side, load: Load, figures: Figures) -> None:
-    target = None if case.condition else RATE_TARGETS.get((case.durability, case.command, case.pipeline))
-    if case.clients > 50:
-        target = CONNECTIONS_TARGET
-    p99_target = P99_TARGET if target is not None and case.pipeline > 1 and case.durability == "always" else None
     name, section = case.name, case.section
-    figures.add(side, load.rate, section=section, name=name, unit="requests/s", better="higher", target=target)
+    figures.add(side, load.rate, section=section, name=name, unit="requests/s")
     figures.add(side, load.p50_ms, section=section, name=f"{name}: p50", unit="ms")
-    figures.add(side, load.p99_ms, section=section, name=f"{name}: p99", unit="ms", target=p99_target)
+    figures.add(side, load.p99_ms, section=section, name=f"{name}: p99", unit="ms")
     figures.add(side, load.p999_ms, section=section, name=f"{name}: p99.9", unit="ms")

@@ -16,7 +16,6 @@ from bench.lib.comparison import Figures
 from bench.lib.load import Command, run_load
 from bench.lib.servers import SIDES, Side, free_port, in_turn, make_server
 
-RATE_TARGET: Final = 0.8
 COMMANDS: Final[tuple[Command, ...]] = ("set", "get")
 PIPELINES: Final = (1, 16)
 LIMITED: Final = ("--user", "app", "-a", "word")
@@ -49,9 +48,8 @@ def measure_tls(rounds: int, seconds: float, keys: int, figures: Figures, say: C
             shape = {"pipeline": pipeline, "keys": keys, "options": ["--tls", "--cacert", certificate, *user]}
             trial = run_load(ports["redis"], command, requests=TRIAL * pipeline, **shape)
             name = f"{command.upper()}, durable, pipeline {pipeline}, TLS{', limited user' if user else ''}"
-            target = None if user else RATE_TARGET
             for round_number in range(rounds):
                 for side in in_turn(round_number):
                     rate = run_load(ports[side], command, requests=int(trial.rate * seconds), **shape).rate
-                    figures.add(side, rate, section="tls", name=name, unit="requests/s", better="higher", target=target)
+                    figures.add(side, rate, section="tls", name=name, unit="requests/s")
                     say(f"round {round_number + 1}: {side:5} {name}: {rate:,.0f}/s")

@@ -53,7 +53,7 @@ class Event(StrEnum):
     COMPILED_MODULES_MISSING = (
         "compiled_modules_missing",
         "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
-        "[run.md](run.md#compiled-modules) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
+        "[install.md](install.md#compiled-modules) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
     )
     NODE_READY = "node_ready", "The node is ready to serve clients."
     NODE_STOPPED = "node_stopped", "The process is exiting with this exit code."

@@ -173,7 +173,7 @@ class Config(BaseModel):
     tls_ca: OptionalFile = _node(None, "CA certificates (PEM) used to verify client certificates.", mutable=True)
     tls_auth_clients: TlsAuthClients = _node(
         "yes", "Whether clients must present a certificate: yes = always, which needs tls_ca; optional = a "
-        "certificate is verified if presented, and gRPC requests none; no = never.",
+        "certificate is verified if presented, except that grpc.aio requests none; no = never.",
     )  # fmt: skip
     read_mode: ReadMode = _node(
         "linearizable", "Consistency of reads: linearizable = a read sees every acknowledged write, confirmed by a "
@@ -351,7 +351,13 @@ class Config(BaseModel):
         "is watching, and for an hour afterwards.", unit="bytes", ge=MB, le=16 * GB,
     )  # fmt: skip
 
-    maxclients: Whole = _clients(10_000, "Maximum number of Redis connections.", mutable=True, ge=1, le=1_000_000)
+    maxclients: Whole = _clients(
+        10_000,
+        "Maximum number of Redis connections, and separately of running gRPC calls.",
+        mutable=True,
+        ge=1,
+        le=1_000_000,
+    )
     timeout: Whole = _clients(
         0, "Close a connection after it has been idle this long; 0 = never.", unit="seconds", mutable=True, ge=0,
         le=2**31 - 1,

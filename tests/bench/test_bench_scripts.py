@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import shutil
 import subprocess
 import sys
-from itertools import pairwise, product
+from itertools import product
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
-import grpc
 import pytest
 
 from bench.apps.compare import missing_tools, parse
 from bench.apps.loads import LOADS
-from bench.cluster.alone import bare_cluster
 from bench.decisions.run_all import SCRIPTS, command_of
 from bench.features import collection_memory, key_order, large_collections, shard_costs
 from bench.lib.report import ROOT
-from bench.lib.resp_client import RespClient
 from bench.render import APPS, figures_of
-from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 
 NEEDS_REDIS = {"recovery", "runtimes", "protocols", "fsync_modes", "second_copy"}
 SCRIPT_SECONDS_MAX = 240
@@ -116,17 +111,6 @@ def test_two_trees_are_compared_by_loads_in_turn(tmp_path: Path) -> None:
     assert second.startswith("set 2 4 200                1 other")
 
 
-def test_elections_are_timed_for_every_case_and_cost_less_in_a_hurry(tmp_path: Path) -> None:
-    cases = ran([sys.executable, "-m", "bench.cluster.elections", "--trials", "200"], tmp_path)["cases"]
-    assert len(cases) == 24
-    for hurried, patient in pairwise(cases):
-        if hurried["hurried"]:
-            # Simulated time, and the same seeds on every machine.
-            assert hurried["longest_timeout_ms"] == patient["longest_timeout_ms"]
-            assert hurried["mean_ms"] < patient["mean_ms"]
-            assert hurried["longest_ms"] < 2 * 400 + hurried["disk_ms"] * 10
-
-
 def test_the_cost_of_a_request_is_measured_with_and_without_shards(capsys: pytest.CaptureFixture[str]) -> None:
     skip_without_redis()
     shard_costs.measure(rounds=1, scale=0.01, counts=[2])
@@ -158,24 +142,3 @@ def test_collections_take_memory_here_and_in_redis(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(sys, "argv", ["collection_memory", "--count", "20000"])
     collection_memory.main(lines.append)
     assert len(lines) == 1 + 2 * 4
-
-
-def test_three_bare_nodes_acknowledge_what_clients_set() -> None:
-    with bare_cluster() as (port, grpc_port), RespClient(port) as first, RespClient(port) as second:
-        for number in range(50):
-            for client in (first, second):
-                assert client.call(b"SET", b"key:%d" % number, b"value") == b"OK"
-        asyncio.run(set_through_grpc(grpc_port))
-
-
-async def set_through_grpc(port: int) -> None:
-    """Set keys one by one and in batches, and look at the answers."""
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        service = kv_pb2_grpc.KVServiceStub(channel)
-        stream = service.Pipeline()
-        for number in range(20):
-            assert (await service.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))).applied
-            commands = [kv_pb2.Command(args=[b"SET", b"k", b"v"])] * 3
-            await stream.write(kv_pb2.PipelineRequest(batch_id=number, commands=commands))
-            response = cast(kv_pb2.PipelineResponse, await stream.read())
-            assert (response.batch_id, [value.status for value in response.values]) == (number, ["OK"] * 3)

@@ -1,4 +1,4 @@
-"""How figures become medians, ratios, verdicts and tables, and that the documents show the results that are kept."""
+"""How figures become medians, ratios and tables, and that the documents show the results that are kept."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ import pytest
 
 from bench import render
 from bench.cluster import compare as cluster
-from bench.cluster.alone import alone_table
 from bench.cluster.loads import CLIENTS, LOADS
 from bench.decisions.placement import SCHEMES, moved
-from bench.lib.comparison import Better, Figures, figure_table, load_table
+from bench.lib.comparison import Figures, figure_table, load_table
 from bench.lib.load import read_output
 from bench.lib.report import environment, percentile, significant, spelled
 from bench.lib.servers import in_turn
@@ -55,32 +54,24 @@ def test_output_that_cannot_be_read_is_shown_and_not_taken_for_zero() -> None:
         read_output("", "Could not connect: Connection refused")
 
 
-def one_figure(redis: list[float], redan: list[float], better: Better, target: float) -> dict[str, Any]:
+def one_figure(redis: list[float], redan: list[float]) -> dict[str, Any]:
     figures = Figures()
     for value in redis:
-        figures.add("redis", value, section="s", name="n", unit="u", better=better, target=target)
+        figures.add("redis", value, section="s", name="n", unit="u")
     for value in redan:
-        figures.add("redan", value, section="s", name="n", unit="u", better=better, target=target)
+        figures.add("redan", value, section="s", name="n", unit="u")
     [figure] = figures.as_json()
     return figure
 
 
 def test_a_ratio_is_that_of_the_medians() -> None:
-    figure = one_figure([100, 1, 110], [90, 88, 500], "higher", 0.9)
+    figure = one_figure([100, 1, 110], [90, 88, 500])
     assert (figure["redis"]["median"], figure["redan"]["median"], figure["ratio"]) == (100, 90, 0.9)
 
 
-@pytest.mark.parametrize(
-    ("redan", "better", "met"),
-    [(90.0, "higher", True), (89.0, "higher", False), (90.0, "lower", True), (91.0, "lower", False)],
-)
-def test_a_target_is_met_up_to_its_bound(redan: float, better: Better, met: bool) -> None:
-    assert one_figure([100], [redan], better, 0.9)["met"] is met
-
-
-def test_a_figure_of_one_side_has_neither_ratio_nor_verdict() -> None:
-    figure = one_figure([], [5], "lower", 1.5)
-    assert (figure["ratio"], figure["met"]) == (None, None)
+def test_a_figure_of_one_side_has_no_ratio() -> None:
+    figure = one_figure([], [5])
+    assert figure["ratio"] is None
     assert "–" in figure_table([figure])
 
 
@@ -184,23 +175,7 @@ def rates(side: str, *loads: str, each: float) -> dict[str, list[float]]:
     return {f"{side} {load} {clients}": [each, 1.0, 9 * each] for load in loads for clients in CLIENTS}
 
 
-def test_loads_of_three_nodes_and_of_one_process_stand_beside_etcd() -> None:
+def test_loads_of_three_nodes_stand_beside_etcd() -> None:
     values = rates("etcd", "etcd", each=1000.0) | rates("redan", *LOADS, each=20_000.0)
-    single = rates("redan", *LOADS, each=30_000.0)
-    alone = rates("redis", "set 1", "set 16", each=50_000.0) | rates("empty", "redan", each=1500.0)
-    written = cluster.writes_table(values)
-    assert written.rows[0][1:] == [1000.0, 20_000.0, 20.0, "≥ 8", "met"]
-    assert [row[5] for row in cluster.writes_table(values | rates("redan", "set 16", each=19_000.0)).rows] == [
-        "met",
-        "missed",
-        "met",
-        "met",
-    ] * len(CLIENTS)
-    rows = alone_table(values, single, alone).rows
-    assert [row[0] for row in rows] == [row[0] for row in written.rows]
-    assert [row[1:] for row in rows[:4]] == [
-        [30.0, None, 50.0, None, "≥ 8"],
-        [30.0, None, 50.0, None, "≥ 20"],
-        [30.0, None, None, 1.5, "≥ 1.1"],
-        [30.0, None, None, None, "≥ 20"],
-    ]
+    rows = cluster.writes_table(values).rows
+    assert [row[1:] for row in rows] == [[1000.0, 20_000.0, 20.0]] * len(CLIENTS) * len(LOADS)

@@ -13,8 +13,10 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +31,16 @@ SECONDS_MAX: Final = 500
 pytestmark = pytest.mark.timeout(900)
 COMPILERS: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc|c\+\+|clang|clang\+\+|cpp)(-\d+)?|apt-get|tcc|c89.*|c99.*")
 SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
+UV: Final = "uv>=0.8"
+THROUGH_A_FAILOVER: Final = """
+from redan_client import Client
+from redan_testing import Cluster
+
+with Cluster(3) as cluster, Client([node.grpc_address for node in cluster.nodes]) as client:
+    client.set("greeting", "hello")
+    cluster.kill_leader()
+    print(client.get("greeting"))
+"""
 
 
 def pins(lock: str, pattern: str = ".+") -> list[str]:
@@ -233,6 +245,36 @@ def test_pip_installs_a_clone_and_the_client_comes_and_goes_beside_it(newcomer: 
         newcomer.run(*pip, "uninstall", "--yes", "redan-client")
         assert place_of_the_client().parent.name == "kvservice"
         assert "hello" in get()
+
+
+@pytest.mark.nightly
+def test_pip_and_uv_install_from_git_and_from_a_wheel_what_runs_three_nodes(newcomer: Newcomer) -> None:
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    subprocess.run(
+        [sys.executable, "-m", "pip", "install", "--quiet", "--target", newcomer.home / "uv", UV], check=True
+    )
+    uv = [
+        str(newcomer.home / "uv/bin/uv"),
+        "pip",
+        "install",
+        "--quiet",
+        "--no-index",
+        "--find-links=wheels",
+        "--python",
+    ]
+    newcomer.run("make", "wheels", folder=newcomer.clone)
+    [wheel] = (newcomer.clone / "dist").glob(f"redan-{version}-*.whl")
+    # Compiling is what takes long. The wheel shows it, and so does the test above.
+    sources = [("no", f"git+file://{newcomer.clone}"), ("yes", str(wheel))]
+    for number, ((is_compiled, source), tool) in enumerate(product(sources, ("pip", "uv"))):
+        programs = newcomer.home / f"environment{number}" / "bin"
+        python = str(programs / "python")
+        newcomer.run(newcomer.python, "-m", "venv", str(programs.parent))
+        install = [python, "-m", "pip", "install", "--quiet"] if tool == "pip" else [*uv, python]
+        newcomer.run("env", f"REDAN_COMPILED={is_compiled}", *install, source)
+        assert newcomer.read(str(programs / "redan"), "--version").startswith(f"redan {version}\n")
+        assert newcomer.has_compiled_modules(programs / "python") == (is_compiled == "yes")
+        assert newcomer.read(python, "-c", THROUGH_A_FAILOVER) == "b'hello'\n"
 
 
 def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_path: Path) -> None:
