@@ -12,7 +12,7 @@ DRILL_ARGS ?=
 PLATFORMS ?=
 # The number of cores to use.
 JOBS ?= 2
-# Each pytest worker begins with a run of neighbouring tests, and takes over those of others later. There are more workers
+# Each pytest worker begins with a block of neighbouring tests, and later steals tests from others. There are more workers
 # than cores, because tests with real processes wait for elections and timeouts much of the time.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
@@ -26,14 +26,14 @@ WITHOUT_CORE = $(addprefix --ignore=,$(CORE_TESTS))
 SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/kvservice/http/api/test_guards.py tests/replication/test_peer_tls.py \
 	tests/kvservice/grpc/test_users.py tests/kvservice/cli/test_connection.py \
 	$(patsubst %,tests/system/test_%.py,cluster_secret cluster_tls passwords protected_mode tls_addresses)
-# So many failovers of clusters of real processes, and kills of a node alone, the nightly run goes through.
+# Number of failovers of a cluster, and of kills of a single node, in the nightly run.
 FAILOVERS ?= 200
 KILLS ?= 200
-# The nightly run compares so many times more generated conversations with a redis-server than `make test` does.
+# How many times more generated conversations the nightly run compares with Redis than `make test` does.
 CONVERSATIONS ?= 21
-# So many minutes the independent checkers run at night.
+# Duration of the nightly checker run, in minutes.
 MINUTES ?= 60
-# So many simulated runs, from this seed on, and so many virtual hours each.
+# The nightly simulations: the first seed, the number of runs, and the simulated hours of each.
 SEED ?= 1000
 RUNS ?= 1000
 HOURS ?= 0.1
@@ -54,7 +54,7 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
 	tests/system/test_durability.py
 
-# The tests that aim at compiled modules. PYTEST_ARGS adds others.
+# The tests of the compiled modules. PYTEST_ARGS adds others.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
 	gateway/test_front_twin.py grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
@@ -73,11 +73,11 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: program
-program: ## Make .venv with what running takes, at pinned versions; as root also a compiler, for speed
+program: ## Install Redan and its pinned dependencies into .venv; as root, also install a compiler
 	@.ci/install/program
 
 .PHONY: install
-install: program ## The same, and what `make test` needs
+install: program ## Also install what `make test` needs
 	@.ci/install/tools
 
 .PHONY: run
@@ -131,7 +131,7 @@ deployment-tools: debian-deployment image chart-tools s3-tools
 client-tools: debian-clients clients
 
 .PHONY: check
-check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
+check: lint typecheck proto-check config-check helm-check ## Lint, type checks, and checks that generated files are up to date
 
 .PHONY: lint
 lint: install ## Ruff: rules and format; hadolint for the Dockerfile
@@ -140,12 +140,12 @@ lint: install ## Ruff: rules and format; hadolint for the Dockerfile
 	$(BIN)/hadolint Dockerfile
 
 .PHONY: format
-format: install ## Let ruff repair what it can
+format: install ## Apply ruff's fixes and formatting
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
 .PHONY: typecheck
-typecheck: install ## mypy --strict on the program, the Python client and what makes the chart
+typecheck: install ## mypy --strict on the program, the Python client and the chart's generator
 	$(BIN)/mypy
 
 .PHONY: proto
@@ -157,7 +157,7 @@ proto: install ## Generate the protobuf stubs
 	clients/rust/generate.sh
 
 .PHONY: proto-check
-proto-check: install ## buf: rules, format, no break with what was released; are the stubs what the generator makes?
+proto-check: install ## Lint the protobufs, and check that they are compatible and that the stubs are up to date
 	$(BIN)/buf lint proto
 	$(BIN)/buf format --diff --exit-code proto
 	for image in tests/released/*/proto.binpb; do $(BIN)/buf breaking proto --against "$$image" || exit 1; done
@@ -166,13 +166,13 @@ proto-check: install ## buf: rules, format, no break with what was released; are
 	$(BIN)/python clients/python/unasync.py --check
 
 .PHONY: config-files
-config-files: install ## Generate .env.example, redan.toml and what the chart says of settings
+config-files: install ## Generate .env.example, redan.toml and the chart's list of settings
 	$(BIN)/redan config example --format env >.env.example
 	$(BIN)/redan config example --format toml >redan.toml
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: config-check
-config-check: install ## Are the committed .env.example and redan.toml what the generator makes?
+config-check: install ## Check that .env.example and redan.toml are up to date
 	$(BIN)/redan config example --format env | diff -u .env.example -
 	$(BIN)/redan config example --format toml | diff -u redan.toml -
 
@@ -181,7 +181,7 @@ helm-docs: install ## Generate the table of helm/redan/README.md and the schema 
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: helm-check
-helm-check: install ## Are that table and that schema what the generator makes?
+helm-check: install ## Check that the chart's table and schema are up to date
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
 # As root, these install the programs from Debian that a job of CI or the benchmarks need.
@@ -195,27 +195,27 @@ clients: user-tools ## Build the clients in all languages, into build/clients
 	@.ci/clients/build_all
 
 .PHONY: servers
-servers: install ## Put Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
+servers: install ## Install Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
 	@.ci/install/servers
 
 .PHONY: checker-tools
-checker-tools: servers ## Put the checkers of histories and Redis 7.2 into build/checker-tools
+checker-tools: servers ## Install the checkers of histories and Redis 7.2 into build/checker-tools
 	@.ci/install/checker_tools
 
 .PHONY: bench-tools
-bench-tools: servers ## Put Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+bench-tools: servers ## Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
 	@.ci/install/bench_tools
 
 .PHONY: chart-tools
-chart-tools: ## Put helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
+chart-tools: ## Install helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
 	@.ci/install/chart_tools
 
 .PHONY: kubernetes-tools
-kubernetes-tools: install ## Put Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
+kubernetes-tools: install ## Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
 	@.ci/install/kubernetes_tools
 
 .PHONY: user-tools
-user-tools: install ## Put packages that users' programs are made of, such as Django, into build/user-tools, at pinned versions
+user-tools: install ## Install third-party packages, such as Django, into build/user-tools, at pinned versions
 	@.ci/install/user_tools
 
 .PHONY: http2-tools
@@ -223,15 +223,15 @@ http2-tools: ## Build h2spec into build/http2-tools, at a pinned version
 	@.ci/install/http2_tools
 
 .PHONY: console-tools
-console-tools: install ## Put Chromium, Playwright, axe-core and schemathesis in place
+console-tools: install ## Install Chromium, Playwright, axe-core and schemathesis
 	@.ci/install/console_tools
 
 .PHONY: s3-tools
-s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
+s3-tools: install ## Install an S3 server into build/s3-tools, at a pinned version
 	@.ci/install/s3_tools
 
 .PHONY: test-security
-test-security: clients ## TLS on every port, users and their rights, secrets; with stock clients and ours
+test-security: clients ## Test TLS, ACL users and secrets, with stock clients and our own
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-sanitizers
@@ -249,11 +249,11 @@ test-console: console-tools ## The HTTP API, and the console in headless Chromiu
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: debian-clients user-tools ## Packages that users' programs are made of, through the death of a leader
+test-ecosystem: debian-clients user-tools ## Test third-party clients and frameworks through a failover
 	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
-test-helm: debian-deployment chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
+test-helm: debian-deployment chart-tools helm-check ## Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
@@ -265,7 +265,7 @@ test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-d
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
 .PHONY: image
-image: debian-deployment ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
+image: debian-deployment ## Build the image with buildah, and a parser for compose.yaml, into build/image; needs root
 	@.ci/release/build_image
 
 .PHONY: test-image
@@ -285,7 +285,7 @@ pytest-python: install ## The same without the compiled modules, and with a new 
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: client-unit-tests ## The clients in all languages, through the death of a leader; says which tools are missing
+test-clients: client-unit-tests ## Test the clients in all languages through a failover; names missing tools
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
@@ -313,7 +313,7 @@ nightly-conversations: servers
 		tests/kvservice/commands/newer
 
 .PHONY: core-coverage
-core-coverage: install ## Do the tests of the consensus core alone take every branch of it?
+core-coverage: install ## Check that the tests of the consensus core cover all its branches
 	@mkdir -p build
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(SIDE_BY_SIDE) $(CORE_TESTS)
@@ -321,7 +321,7 @@ core-coverage: install ## Do the tests of the consensus core alone take every br
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Side by side with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-bench bench-tools ## Compare with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: soak
@@ -329,7 +329,7 @@ soak: install bench-tools ## Three nodes with large data under real programs, 40
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: debian-bench ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
+bench-cluster: debian-bench ## Compare three nodes with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
 .PHONY: bench-decisions
@@ -349,7 +349,7 @@ release: chart-tools ## Build wheels, image, chart and notes of this commit into
 	@.ci/release/build_release $(or $(PYTHONS),$(PYTHON))
 
 .PHONY: lock
-lock: ## Write the lock files from what is in .venv
+lock: ## Write the lock files from the installed versions
 	$(BIN)/python .ci/locks/write_locks.py
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi

@@ -56,7 +56,7 @@ class Cluster:
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True,
         )  # fmt: skip
         try:
-            self.nodes = tuple(Node(*addresses, Path(log)) for *addresses, log in self._ask("start"))
+            self.nodes = tuple(Node(**fields | {"log_path": Path(fields["log_path"])}) for fields in self._ask("start"))
         except BaseException:
             self.close()
             raise

@@ -36,7 +36,7 @@ class Supervisor:
         self._running = {node.name: node for node in cluster.nodes}
         self._nodes = dict(self._running)
 
-    def start(self) -> list[tuple[str, str, int, str, str, str]]:
+    def start(self) -> list[dict[str, object]]:
         """Start all nodes, and return the fields of each ``Node``."""
         self._cluster.start(self._flags)
         self.leader()
@@ -82,16 +82,15 @@ class Supervisor:
             sleep(POLL_SECONDS)
 
 
-def _describe(node: LocalNode) -> tuple[str, str, int, str, str, str]:
-    ports = node.ports
-    return (
-        node.name,
-        HOST,
-        ports["resp"],
-        f"{HOST}:{ports['grpc']}",
-        f"http://{HOST}:{ports['admin']}",
-        str(node.log_path),
-    )
+def _describe(node: LocalNode) -> dict[str, object]:
+    return {
+        "name": node.name,
+        "host": HOST,
+        "port": node.ports["resp"],
+        "grpc_address": f"{HOST}:{node.ports['grpc']}",
+        "http_url": f"http://{HOST}:{node.ports['admin']}",
+        "log_path": str(node.log_path),
+    }
 
 
 def _exit_with_parent() -> None:

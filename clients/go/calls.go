@@ -14,22 +14,22 @@ import (
 // SetOption says how a string is stored.
 type SetOption func(*kvv1.SetRequest)
 
-// TTL lets the key expire after a while.
+// TTL sets the TTL of the key.
 func TTL(after time.Duration) SetOption {
 	return func(r *kvv1.SetRequest) { r.Expiry = &kvv1.SetRequest_Ttl{Ttl: durationpb.New(after)} }
 }
 
-// ExpireAt lets the key expire at a time.
+// ExpireAt sets the expiry time of the key.
 func ExpireAt(at time.Time) SetOption {
 	return func(r *kvv1.SetRequest) { r.Expiry = &kvv1.SetRequest_ExpireAt{ExpireAt: timestamppb.New(at)} }
 }
 
-// WithLease lets the key live as long as a lease.
+// WithLease attaches the key to a lease.
 func WithLease(lease *Lease) SetOption {
 	return func(r *kvv1.SetRequest) { r.Expiry = &kvv1.SetRequest_LeaseId{LeaseId: lease.ID} }
 }
 
-// KeepTTL lets the key expire when it would have without this write.
+// KeepTTL keeps the current expiry time of the key.
 func KeepTTL() SetOption {
 	return func(r *kvv1.SetRequest) { r.Expiry = &kvv1.SetRequest_KeepTtl{KeepTtl: true} }
 }
@@ -54,13 +54,13 @@ func (c *Client) Get(ctx context.Context, key string) ([]byte, bool, error) {
 	return response.Value, true, nil
 }
 
-// Set stores a string and tells whether it was stored: not if a condition did not hold.
+// Set stores a string and returns whether it was stored: not if a condition did not hold.
 func (c *Client) Set(ctx context.Context, key string, value []byte, options ...SetOption) (bool, error) {
 	response, err := c.set(ctx, c.setRequest(key, value, options))
 	return response.GetApplied(), err
 }
 
-// Swap stores a string and returns the one that was there before, and whether there was one.
+// Swap stores a string and returns the previous value, and whether there was one.
 func (c *Client) Swap(ctx context.Context, key string, value []byte, options ...SetOption) ([]byte, bool, error) {
 	request := c.setRequest(key, value, options)
 	request.ReturnPrevious = true
@@ -83,7 +83,7 @@ func (c *Client) set(ctx context.Context, request *kvv1.SetRequest) (*kvv1.SetRe
 	return write(ctx, c, kvv1.KVServiceClient.Set, request)
 }
 
-// Delete removes keys in one step and returns how many there were.
+// Delete removes keys atomically and returns how many were removed.
 func (c *Client) Delete(ctx context.Context, keys ...string) (uint64, error) {
 	request := &kvv1.DeleteRequest{Database: c.options.database, Keys: encoded(keys), RequestId: c.newID()}
 	response, err := write(ctx, c, kvv1.KVServiceClient.Delete, request)
@@ -97,7 +97,7 @@ func (c *Client) Exists(ctx context.Context, keys ...string) (uint64, error) {
 	return response.GetCount(), err
 }
 
-// Increment adds to the integer at a key, 0 without one, and returns the sum.
+// Increment adds to the integer at a key, which is 0 if missing, and returns the sum.
 func (c *Client) Increment(ctx context.Context, key string, delta int64) (int64, error) {
 	request := &kvv1.IncrementRequest{
 		Database: c.options.database, Key: []byte(key), Delta: &delta, RequestId: c.newID(),
@@ -106,18 +106,18 @@ func (c *Client) Increment(ctx context.Context, key string, delta int64) (int64,
 	return response.GetValue(), err
 }
 
-// Expire lets a key expire after a while and tells whether it will: not without the key.
+// Expire sets the TTL of a key, and returns false if the key does not exist.
 func (c *Client) Expire(ctx context.Context, key string, after time.Duration) (bool, error) {
 	return c.expire(ctx, &kvv1.ExpireRequest{Key: []byte(key), Expiry: &kvv1.ExpireRequest_Ttl{Ttl: durationpb.New(after)}})
 }
 
-// ExpireAt lets a key expire at a time and tells whether it will: not without the key.
+// ExpireAt sets the expiry time of a key, and returns false if the key does not exist.
 func (c *Client) ExpireAt(ctx context.Context, key string, at time.Time) (bool, error) {
 	expiry := &kvv1.ExpireRequest_ExpireAt{ExpireAt: timestamppb.New(at)}
 	return c.expire(ctx, &kvv1.ExpireRequest{Key: []byte(key), Expiry: expiry})
 }
 
-// Persist takes the deadline of a key away and tells whether there was one.
+// Persist removes the expiry time of a key and returns whether there was one.
 func (c *Client) Persist(ctx context.Context, key string) (bool, error) {
 	return c.expire(ctx, &kvv1.ExpireRequest{Key: []byte(key), Expiry: &kvv1.ExpireRequest_Persist{Persist: true}})
 }
@@ -128,10 +128,10 @@ func (c *Client) expire(ctx context.Context, request *kvv1.ExpireRequest) (bool,
 	return response.GetApplied(), err
 }
 
-// Forever is how long a key lives that has no deadline.
+// Forever is the TTL of a key that does not expire.
 const Forever time.Duration = -1
 
-// TTLOf returns how long a key still lives, Forever without a deadline, and whether it exists.
+// TTLOf returns the TTL of a key, Forever if there is none, and whether it exists.
 func (c *Client) TTLOf(ctx context.Context, key string) (time.Duration, bool, error) {
 	request := &kvv1.TtlRequest{Database: c.options.database, Key: []byte(key)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.Ttl, request)
@@ -144,7 +144,7 @@ func (c *Client) TTLOf(ctx context.Context, key string) (time.Duration, bool, er
 	return response.Ttl.AsDuration(), true, nil
 }
 
-// GetMany returns the strings at several keys, read in one step; nil where there is none.
+// GetMany returns the strings at several keys, read atomically; nil where there is none.
 func (c *Client) GetMany(ctx context.Context, keys ...string) ([][]byte, error) {
 	request := &kvv1.MultiGetRequest{Database: c.options.database, Keys: encoded(keys)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.MultiGet, request)
@@ -158,13 +158,13 @@ func (c *Client) GetMany(ctx context.Context, keys ...string) ([][]byte, error) 
 	return values, nil
 }
 
-// SetMany stores several strings in one step.
+// SetMany stores several strings atomically.
 func (c *Client) SetMany(ctx context.Context, entries map[string][]byte) error {
 	_, err := c.setMany(ctx, entries, false)
 	return err
 }
 
-// SetManyIfAbsent stores several strings in one step if none of the keys exists, and tells whether it did.
+// SetManyIfAbsent stores several strings atomically if none of the keys exists, and returns whether it did.
 func (c *Client) SetManyIfAbsent(ctx context.Context, entries map[string][]byte) (bool, error) {
 	return c.setMany(ctx, entries, true)
 }

@@ -1,7 +1,7 @@
 // Package redan is the client of the key-value service Redan.
 //
-// It asks the leader, which it finds by itself, and repeats what is safe: reads, what the cluster says it did not do, and
-// writes whose outcome is unknown, since each write carries a request id and runs once however often it arrives.
+// It finds the leader, and retries what is safe: reads, requests that were not applied, and writes with an unknown
+// outcome, because each write carries a request id and is applied only once.
 package redan
 
 import (
@@ -48,34 +48,34 @@ type options struct {
 	readMode       ReadMode
 }
 
-// Option sets something about a client.
+// Option configures a client.
 type Option func(*options)
 
-// WithTLS makes every connection use TLS. A nil config trusts the authorities of the system. A ServerName in it is
-// expected of all nodes; without one, each node's certificate must have the host of its address.
+// WithTLS makes every connection use TLS. A nil config trusts the system's CAs. A ServerName in it is expected of all
+// nodes; without one, each node's certificate must have the host of its address.
 func WithTLS(config *tls.Config) Option {
 	return func(o *options) { o.transport = credentials.NewTLS(config) }
 }
 
-// WithUser calls as an ACL user instead of the default one.
+// WithUser connects as an ACL user other than the default one.
 func WithUser(name string) Option { return func(o *options) { o.user = name } }
 
-// WithPassword proves who asks; without WithUser, gRPC carries printable ASCII alone.
+// WithPassword sets the password. Without WithUser, it must be printable ASCII.
 func WithPassword(password string) Option { return func(o *options) { o.password = password } }
 
 // WithDatabase chooses a database, 0 by default.
 func WithDatabase(number uint32) Option { return func(o *options) { o.database = number } }
 
-// WithoutRequestIDs sends writes without ids: one whose outcome is unknown is not repeated then.
+// WithoutRequestIDs sends writes without ids: a write with an unknown outcome is then not retried.
 func WithoutRequestIDs() Option { return func(o *options) { o.requestIDs = false } }
 
-// WithTimeout bounds a call with all of its attempts (10 seconds by default), and one attempt (3 seconds): a node that
-// hangs is left after that, and after a third of it when asked who leads.
+// WithTimeout limits a call, including its retries (10 seconds by default), and one attempt (3 seconds): the client
+// then tries another node. Asking for the leader gets a third of that.
 func WithTimeout(call, attempt time.Duration) Option {
 	return func(o *options) { o.timeout, o.attemptTimeout = call, attempt }
 }
 
-// WithPauses bounds the pause before the second attempt (20 ms by default) and before any (0.5 s).
+// WithPauses limits the backoff before the first retry (20 ms by default) and before any retry (0.5 s).
 func WithPauses(first, longest time.Duration) Option {
 	return func(o *options) { o.firstPause, o.longestPause = first, longest }
 }
@@ -142,25 +142,26 @@ func New(addresses []string, given ...Option) (*Client, error) {
 	return client, nil
 }
 
-// ReadMode says how fresh the answer to a read must be.
+// ReadMode sets the consistency of a read.
 type ReadMode = kvv1.ReadMode
 
 const (
-	// Linearizable reads reflect every write that was answered before they began; the default, unless nodes are set
+	// Linearizable reads reflect every write that was acknowledged before they began; the default, unless nodes are set
 	// otherwise.
 	Linearizable ReadMode = kvv1.ReadMode_READ_MODE_LINEARIZABLE
-	// Stale reads reflect what the node that is asked has so far: at once, and also while there is no leader.
+	// Stale reads reflect the local state of the node, which may be out of date: at once, and also while there is no
+	// leader.
 	Stale ReadMode = kvv1.ReadMode_READ_MODE_STALE
 )
 
-// Reading returns the same client with reads that are as fresh as this. Both are closed by Close of either.
+// Reading returns the same client with another read mode. Both are closed by Close of either.
 func (c *Client) Reading(mode ReadMode) *Client {
 	made := *c
 	made.options.readMode = mode
 	return &made
 }
 
-// Close ends the leases and watches that are open, and closes all connections.
+// Close ends all open leases and watches, and closes all connections.
 func (c *Client) Close() error {
 	c.mutex.Lock()
 	ends := slices.Collect(maps.Values(c.opened))
@@ -181,7 +182,7 @@ func (c *Client) Close() error {
 	return found
 }
 
-// Status returns how the cluster stands, as one of its nodes sees it.
+// Status returns the status of the cluster, as one of its nodes sees it.
 func (c *Client) Status(ctx context.Context) (*clusterv1.StatusResponse, error) {
 	attempts := readAttempts(&c.options, time.Now())
 	for {
@@ -213,7 +214,7 @@ type Entry struct {
 
 // ScanOptions say what to list.
 type ScanOptions struct {
-	// Match is a pattern of Redis's glob style, such as user:*; empty for all keys.
+	// Match is a Redis glob pattern, such as user:*; empty for all keys.
 	Match string
 	// WithValues asks for the strings too.
 	WithValues bool
@@ -221,7 +222,7 @@ type ScanOptions struct {
 	PageSize uint32
 }
 
-// Scan yields keys. One that is there from the beginning to the end is yielded at least once. An error is the last pair.
+// Scan yields keys. A key that exists throughout the iteration is yielded at least once. An error is the last pair.
 func (c *Client) Scan(ctx context.Context, what ScanOptions) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		request := &kvv1.ScanRequest{
@@ -323,7 +324,7 @@ func invokeWithin[Q any, R answer](
 	}
 }
 
-// pause waits until the next attempt; it returns what to tell if there is none.
+// pause waits until the next attempt; it returns the error to report if there is none.
 func (c *Client) pause(ctx context.Context, attempts *attempts, address string, failure *Error, runsOnce bool) error {
 	told := attempts.told(failure)
 	if ctx.Err() != nil {
@@ -348,7 +349,7 @@ func (c *Client) pause(ctx context.Context, attempts *attempts, address string, 
 	}
 }
 
-// find returns whom to ask: the leader, as far as anybody who answers knows it.
+// find returns the node to ask: the leader, as far as anybody who answers knows it.
 func (c *Client) find(ctx context.Context, attempts *attempts) string {
 	if address := c.routes.chosen(); address != "" {
 		return address

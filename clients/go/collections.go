@@ -10,12 +10,12 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// HashSet sets fields of a hash in one step and returns how many are new.
+// HashSet sets fields of a hash atomically and returns how many are new.
 func (c *Client) HashSet(ctx context.Context, key string, fields map[string][]byte) (uint64, error) {
 	return c.hashSet(ctx, key, fields, false)
 }
 
-// HashSetIfAbsent sets a field unless it exists, and tells whether it did.
+// HashSetIfAbsent sets a field unless it exists, and returns whether it did.
 func (c *Client) HashSetIfAbsent(ctx context.Context, key, field string, value []byte) (bool, error) {
 	added, err := c.hashSet(ctx, key, map[string][]byte{field: value}, true)
 	return added == 1, err
@@ -39,14 +39,14 @@ func (c *Client) HashGet(ctx context.Context, key, field string) ([]byte, bool, 
 	return values[0], true, nil
 }
 
-// HashGetMany returns the values of several fields, read in one step; nil where there is none.
+// HashGetMany returns the values of several fields, read atomically; nil where there is none.
 func (c *Client) HashGetMany(ctx context.Context, key string, fields ...string) ([][]byte, error) {
 	request := &kvv1.HashGetRequest{Database: c.options.database, Key: []byte(key), Fields: encoded(fields)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.HashGet, request)
 	return foundValues(response.GetLookups()), err
 }
 
-// HashGetAll returns all fields of a hash, read in one step.
+// HashGetAll returns all fields of a hash, read atomically.
 func (c *Client) HashGetAll(ctx context.Context, key string) (map[string][]byte, error) {
 	request := &kvv1.HashGetAllRequest{Database: c.options.database, Key: []byte(key)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.HashGetAll, request)
@@ -60,7 +60,7 @@ func (c *Client) HashGetAll(ctx context.Context, key string) (map[string][]byte,
 	return fields, nil
 }
 
-// HashDelete removes fields in one step and returns how many there were.
+// HashDelete removes fields atomically and returns how many were removed.
 func (c *Client) HashDelete(ctx context.Context, key string, fields ...string) (uint64, error) {
 	request := &kvv1.HashDeleteRequest{
 		Database: c.options.database, Key: []byte(key), Fields: encoded(fields), RequestId: c.newID(),
@@ -69,7 +69,7 @@ func (c *Client) HashDelete(ctx context.Context, key string, fields ...string) (
 	return response.GetDeleted(), err
 }
 
-// HashIncrement adds to the integer in a field, 0 without one, and returns the sum.
+// HashIncrement adds to the integer in a field, which is 0 if missing, and returns the sum.
 func (c *Client) HashIncrement(ctx context.Context, key, field string, delta int64) (int64, error) {
 	request := &kvv1.HashIncrementRequest{
 		Database: c.options.database, Key: []byte(key), Field: []byte(field), Delta: &delta, RequestId: c.newID(),
@@ -84,8 +84,8 @@ type Field struct {
 	Value []byte
 }
 
-// HashScan yields the fields of a hash that match a pattern of Redis's glob style, all with an empty one. A field that is
-// there from the beginning to the end is yielded at least once. An error is the last pair.
+// HashScan yields the fields of a hash that match a Redis glob pattern, all with an empty one. A field that exists
+// throughout the iteration is yielded at least once. An error is the last pair.
 func (c *Client) HashScan(ctx context.Context, key, match string) iter.Seq2[Field, error] {
 	request := &kvv1.HashScanRequest{Database: c.options.database, Key: []byte(key), Match: []byte(match)}
 	return pages(func() ([]Field, string, error) {
@@ -99,7 +99,7 @@ func (c *Client) HashScan(ctx context.Context, key, match string) iter.Seq2[Fiel
 	})
 }
 
-// ListEnd is an end of a list. In at the tail and out at the head makes a queue.
+// ListEnd is an end of a list. For a queue, push onto the tail and pop from the head.
 type ListEnd = kvv1.ListEnd
 
 const (
@@ -109,7 +109,7 @@ const (
 	Tail ListEnd = kvv1.ListEnd_LIST_END_TAIL
 )
 
-// ListPush puts values at an end of a list, one after the other, and returns how long it is then.
+// ListPush pushes values onto one end of a list, in order, and returns its new length.
 func (c *Client) ListPush(ctx context.Context, key string, end ListEnd, values ...[]byte) (uint64, error) {
 	request := &kvv1.ListPushRequest{
 		Database: c.options.database, Key: []byte(key), End: end, Values: values, RequestId: c.newID(),
@@ -127,8 +127,8 @@ func (c *Client) ListPop(ctx context.Context, key string, end ListEnd, count uin
 	return response.GetValues(), err
 }
 
-// ListWait takes a value from the first list that has any, and waits for one if there is none. It returns the key of the
-// list and the value, which is nil if none came in time. It is not repeated when its outcome is unknown.
+// ListWait takes a value from the first list that has any, and waits for one if there is none. It returns the key of
+// the list and the value, which is nil if none came in time. It is not retried if its outcome is unknown.
 func (c *Client) ListWait(ctx context.Context, wait time.Duration, end ListEnd, keys ...string) (string, []byte, error) {
 	request := &kvv1.ListPopRequest{
 		Database: c.options.database, Keys: encoded(keys), End: end, Wait: durationpb.New(wait),
@@ -150,7 +150,7 @@ func (c *Client) ListMove(ctx context.Context, source string, from ListEnd, dest
 	return response.GetValue(), err
 }
 
-// ListRange returns the values from one position to another, that one included; -1 is the last.
+// ListRange returns the values between two indexes, inclusive; -1 is the last.
 func (c *Client) ListRange(ctx context.Context, key string, start, stop int64) ([][]byte, error) {
 	request := &kvv1.ListRangeRequest{Database: c.options.database, Key: []byte(key), Start: start, Stop: &stop}
 	response, err := read(ctx, c, kvv1.KVServiceClient.ListRange, request)
@@ -164,7 +164,7 @@ func (c *Client) ListLength(ctx context.Context, key string) (uint64, error) {
 	return response.GetLength(), err
 }
 
-// ListTrim removes all values but those from one position to another, that one included.
+// ListTrim removes all values but those between two indexes, inclusive.
 func (c *Client) ListTrim(ctx context.Context, key string, start, stop int64) error {
 	request := &kvv1.ListTrimRequest{
 		Database: c.options.database, Key: []byte(key), Start: start, Stop: &stop, RequestId: c.newID(),
@@ -173,7 +173,7 @@ func (c *Client) ListTrim(ctx context.Context, key string, start, stop int64) er
 	return err
 }
 
-// SetAdd adds members to a set in one step and returns how many are new.
+// SetAdd adds members to a set atomically and returns how many are new.
 func (c *Client) SetAdd(ctx context.Context, key string, members ...string) (uint64, error) {
 	request := &kvv1.SetAddRequest{
 		Database: c.options.database, Key: []byte(key), Members: encoded(members), RequestId: c.newID(),
@@ -182,7 +182,7 @@ func (c *Client) SetAdd(ctx context.Context, key string, members ...string) (uin
 	return response.GetAdded(), err
 }
 
-// SetRemove removes members of a set in one step and returns how many there were.
+// SetRemove removes members of a set atomically and returns how many were removed.
 func (c *Client) SetRemove(ctx context.Context, key string, members ...string) (uint64, error) {
 	request := &kvv1.SetRemoveRequest{
 		Database: c.options.database, Key: []byte(key), Members: encoded(members), RequestId: c.newID(),
@@ -191,14 +191,14 @@ func (c *Client) SetRemove(ctx context.Context, key string, members ...string) (
 	return response.GetRemoved(), err
 }
 
-// SetContains tells for each member whether it is in the set.
+// SetContains reports for each member whether it is in the set.
 func (c *Client) SetContains(ctx context.Context, key string, members ...string) ([]bool, error) {
 	request := &kvv1.SetContainsRequest{Database: c.options.database, Key: []byte(key), Members: encoded(members)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.SetContains, request)
 	return response.GetContained(), err
 }
 
-// SetMembers returns all members of a set, read in one step.
+// SetMembers returns all members of a set, read atomically.
 func (c *Client) SetMembers(ctx context.Context, key string) ([]string, error) {
 	request := &kvv1.SetMembersRequest{Database: c.options.database, Key: []byte(key)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.SetMembers, request)
@@ -222,7 +222,7 @@ func (c *Client) SetPop(ctx context.Context, key string, count uint32) ([]string
 	return decoded(response.GetMembers()), err
 }
 
-// SetOperation says what is made of several sets.
+// SetOperation says how sets are combined.
 type SetOperation = kvv1.SetOperation
 
 const (
@@ -234,14 +234,14 @@ const (
 	Difference SetOperation = kvv1.SetOperation_SET_OPERATION_DIFFERENCE
 )
 
-// SetCombine returns what is made of some sets.
+// SetCombine returns the union, intersection or difference of sets.
 func (c *Client) SetCombine(ctx context.Context, operation SetOperation, keys ...string) ([]string, error) {
 	request := &kvv1.SetCombineRequest{Database: c.options.database, Keys: encoded(keys), Operation: operation}
 	response, err := read(ctx, c, kvv1.KVServiceClient.SetCombine, request)
 	return decoded(response.GetMembers()), err
 }
 
-// SetStore stores at a key what is made of some sets, and returns how many members that has.
+// SetStore stores at a key the union, intersection or difference of sets, and returns its number of members.
 func (c *Client) SetStore(ctx context.Context, destination string, operation SetOperation, keys ...string) (uint64, error) {
 	request := &kvv1.SetCombineRequest{
 		Database: c.options.database, Keys: encoded(keys), Operation: operation, Destination: []byte(destination),

@@ -17,19 +17,18 @@ import (
 var (
 	// ErrRejected: the same request fails again.
 	ErrRejected = errors.New("rejected")
-	// ErrNotApplied: nothing was done, and nothing will happen later.
+	// ErrNotApplied: the request was not applied, and never will be.
 	ErrNotApplied = errors.New("not applied")
-	// ErrOutcomeUnknown: a write may or may not be applied, or may still be.
+	// ErrOutcomeUnknown: a write may have been applied, or may still be applied later.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
 	// ErrUnauthenticated: the password is wrong or missing. Such an error is ErrRejected too.
 	ErrUnauthenticated = errors.New("unauthenticated")
-	// ErrCompacted: the changes that a watch asks for are no longer kept. Read the keys anew, and watch from then on. Such
-	// an error is ErrRejected too.
+	// ErrCompacted: the changes that a watch asks for are no longer kept. Read the keys again, and start a new watch.
+	// Such an error is ErrRejected too.
 	ErrCompacted = errors.New("compacted")
 	// ErrLeaseLost: a lease has ended, its keys are gone, and others may hold its locks. Such an error is ErrRejected too.
 	ErrLeaseLost = errors.New("lease lost")
-	// ErrLockHeld: another one holds the lock, and did so for as long as the caller would wait. Such an error is
-	// ErrNotApplied too.
+	// ErrLockHeld: another lease held the lock for the whole wait. Such an error is ErrNotApplied too.
 	ErrLockHeld = errors.New("lock held")
 )
 
@@ -48,11 +47,12 @@ var handshakeFailed = regexp.MustCompile(
 type Error struct {
 	// Code is the canonical status code.
 	Code codes.Code
-	// Reason says why, such as WRONG_TYPE; empty if no node said so.
+	// Reason is the reason, such as WRONG_TYPE; empty if the error is not from a node.
 	Reason string
-	// Message is for people.
+	// Message is the human-readable text.
 	Message string
-	// Metadata is what else the node said, such as prefix, the first word of the error that a Redis client would see.
+	// Metadata is further details from the node, such as prefix, the first word of the error that a Redis client would
+	// see.
 	Metadata map[string]string
 
 	outcome error
@@ -67,7 +67,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("redan: %s: %s", e.Reason, e.Message)
 }
 
-// Is tells whether the error allows a conclusion: one of those above.
+// Is reports whether the error is one of the Err values above.
 func (e *Error) Is(target error) bool {
 	return target == e.outcome || target == byReason[e.Reason] || (target == ErrUnauthenticated && e.Code == codes.Unauthenticated)
 }

@@ -10,19 +10,19 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// HashExpire lets fields expire after a while. It returns for each field whether it exists, and so will expire.
+// HashExpire sets the TTL of fields. It returns for each field whether it exists.
 func (c *Client) HashExpire(ctx context.Context, key string, after time.Duration, fields ...string) ([]bool, error) {
 	expiry := &kvv1.HashExpireRequest_Ttl{Ttl: durationpb.New(after)}
 	return c.hashExpire(ctx, key, fields, &kvv1.HashExpireRequest{Expiry: expiry})
 }
 
-// HashExpireAt lets fields expire at a time. It returns for each field whether it exists, and so will expire.
+// HashExpireAt sets the expiry time of fields. It returns for each field whether it exists.
 func (c *Client) HashExpireAt(ctx context.Context, key string, at time.Time, fields ...string) ([]bool, error) {
 	expiry := &kvv1.HashExpireRequest_ExpireAt{ExpireAt: timestamppb.New(at)}
 	return c.hashExpire(ctx, key, fields, &kvv1.HashExpireRequest{Expiry: expiry})
 }
 
-// HashPersist removes the deadlines of fields. It returns for each field whether it had one.
+// HashPersist removes the expiry times of fields. It returns for each field whether it had one.
 func (c *Client) HashPersist(ctx context.Context, key string, fields ...string) ([]bool, error) {
 	expiry := &kvv1.HashExpireRequest_Persist{Persist: true}
 	return c.hashExpire(ctx, key, fields, &kvv1.HashExpireRequest{Expiry: expiry})
@@ -34,7 +34,7 @@ func (c *Client) hashExpire(ctx context.Context, key string, fields []string, re
 	return response.GetApplied(), err
 }
 
-// HashTTLs returns how long fields still live, Forever without a deadline. Fields that do not exist are left out.
+// HashTTLs returns the TTLs of fields, Forever if there is none. Fields that do not exist are left out.
 func (c *Client) HashTTLs(ctx context.Context, key string, fields ...string) (map[string]time.Duration, error) {
 	request := &kvv1.HashTtlRequest{Database: c.options.database, Key: []byte(key), Fields: encoded(fields)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.HashTtl, request)
@@ -52,7 +52,7 @@ func (c *Client) HashTTLs(ctx context.Context, key string, fields ...string) (ma
 	return ttls, nil
 }
 
-// HashSetWithExpiry sets fields and their deadline in one step, and returns whether it did. One of the options TTL,
+// HashSetWithExpiry sets fields and their expiry time atomically, and returns whether it did. One of the options TTL,
 // ExpireAt and KeepTTL is required. With IfAbsent none of the fields may exist, and with IfPresent all must.
 func (c *Client) HashSetWithExpiry(ctx context.Context, key string, fields map[string][]byte, options ...SetOption) (bool, error) {
 	chosen := c.setRequest(key, nil, options)
@@ -74,8 +74,8 @@ func (c *Client) HashSetWithExpiry(ctx context.Context, key string, fields map[s
 	return response.GetApplied(), err
 }
 
-// HashGetAndExpire returns the values of fields, nil where there is none, and in the same step lets them expire after
-// a while. Forever removes their deadlines.
+// HashGetAndExpire returns the values of fields, nil where there is none, and atomically sets their TTL. Forever
+// removes their expiry times.
 func (c *Client) HashGetAndExpire(ctx context.Context, key string, after time.Duration, fields ...string) ([][]byte, error) {
 	request := &kvv1.HashGetAndExpireRequest{
 		Database: c.options.database, Key: []byte(key), Fields: encoded(fields), RequestId: c.newID(),

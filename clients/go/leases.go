@@ -15,9 +15,9 @@ import (
 // longestWait is how long one call waits for a lock; the next goes on.
 const longestWait = 24 * time.Hour
 
-// Lease is a deadline that keys and locks share, put off for as long as the program lives.
+// Lease is a TTL that keys and locks share, renewed for as long as the program runs.
 type Lease struct {
-	// ID is its number.
+	// ID is its id.
 	ID uint64
 
 	client *Client // with time limits that leave several attempts before the lease ends
@@ -31,9 +31,9 @@ type Lease struct {
 
 var errClosed = errors.New("redan: the lease is closed")
 
-// Lease makes a lease and keeps it alive until it is closed. Should this program end or be cut off, the lease ends after ttl,
-// a second to 30 days, and what is attached to it is gone. The context is used until the lease is closed, and its end
-// closes it.
+// Lease creates a lease and renews it until it is closed. If this program ends or loses its connection, the lease
+// expires after ttl, a second to 30 days, with its keys and locks. The context is used until the lease is closed, and
+// its end closes it.
 func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	asked := time.Now()
 	request := &kvv1.LeaseGrantRequest{Ttl: durationpb.New(ttl), RequestId: c.newID()}
@@ -52,9 +52,9 @@ func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	return made, nil
 }
 
-// Context ends when the lease was lost, no later than the cluster lets it end, as far as this machine's clock is right about
-// seconds; its cause is ErrLeaseLost then. It ends with the lease too. What must not happen twice even if this program
-// stands still for a while is guarded by the token of a lock.
+// Context ends when the lease was lost, no later than the cluster lets it end, provided that this machine's clock runs
+// at the right rate; its cause is ErrLeaseLost then. It ends with the lease too. To be safe against a pause of this
+// program too, check the fencing token of a lock.
 func (l *Lease) Context() context.Context { return l.ctx }
 
 // Close ends the lease, with its keys and locks. It returns ErrLeaseLost if the lease had ended before.
@@ -105,7 +105,7 @@ func (l *Lease) revoke() {
 	}
 }
 
-// lostLease returns what to tell of a lease that was not kept alive in time.
+// lostLease returns the error to report of a lease that was not kept alive in time.
 func lostLease(err error) error {
 	if errors.Is(err, ErrLeaseLost) {
 		return err
@@ -116,8 +116,8 @@ func lostLease(err error) error {
 	}
 }
 
-// Lock takes a lock for the lease, and waits for it for as long as the context lets it. It returns the token, which is greater
-// than that of every holder before. The lock is held until Unlock or the end of the lease.
+// Lock takes a lock for the lease, and waits for it for as long as the context lets it. It returns the token, which is
+// greater than that of every earlier holder. The lock is held until Unlock or the end of the lease.
 func (l *Lease) Lock(ctx context.Context, name string) (uint64, error) {
 	for {
 		token, err := l.lock(ctx, name, longestWait)
@@ -127,7 +127,8 @@ func (l *Lease) Lock(ctx context.Context, name string) (uint64, error) {
 	}
 }
 
-// TryLock does the same, and waits at most so long. It returns ErrLockHeld if another lease held the lock all the time.
+// TryLock does the same, and waits at most the given time. It returns ErrLockHeld if another lease held the lock for
+// the whole wait.
 func (l *Lease) TryLock(ctx context.Context, name string, wait time.Duration) (uint64, error) {
 	return l.lock(ctx, name, wait)
 }
@@ -140,7 +141,7 @@ func (l *Lease) lock(ctx context.Context, name string, wait time.Duration) (uint
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })()
-	// For the same lease the answer is the same: so the call may be repeated.
+	// For the same lease the answer is the same: so the call may be retried.
 	response, err := await(ctx, l.client, max(wait, 0), true, kvv1.KVServiceClient.Lock, request)
 	if err != nil {
 		return 0, err
@@ -153,7 +154,7 @@ func (l *Lease) lock(ctx context.Context, name string, wait time.Duration) (uint
 	return response.GetToken(), nil
 }
 
-// Unlock lets go of a lock, and tells whether the lease held it.
+// Unlock releases a lock, and returns whether the lease held it.
 func (l *Lease) Unlock(ctx context.Context, name string) (bool, error) {
 	request := &kvv1.UnlockRequest{Name: []byte(name), LeaseId: l.ID}
 	response, err := invoke(ctx, l.client, true, kvv1.KVServiceClient.Unlock, request)
@@ -162,26 +163,28 @@ func (l *Lease) Unlock(ctx context.Context, name string) (bool, error) {
 
 // Lock is a lock with a lease of its own.
 type Lock struct {
-	// Token is greater than that of every holder before. What the lock protects refuses who comes with a smaller one;
+	// Token is greater than that of every earlier holder. A resource can reject a smaller one, as
 	// Transaction.ExpectLock does.
 	Token uint64
 
 	lease *Lease
 }
 
-// Context ends when the lock was lost, as that of a Lease does: another one may hold it then.
+// Context ends when the lock was lost, as that of a Lease does: another program may hold it then.
 func (l *Lock) Context() context.Context { return l.lease.Context() }
 
-// Unlock lets go of the lock. It returns ErrLeaseLost if the lock was lost before.
+// Unlock releases the lock. It returns ErrLeaseLost if the lock was lost before.
 func (l *Lock) Unlock() error { return l.lease.Close() }
 
-// Lock takes a lock that one program at a time holds, and waits for it for as long as the context lets it. The context is
-// used until Unlock, and its end lets go of the lock. Should this program end or be cut off, the next one gets it after ttl.
+// Lock takes a lock that only one program can hold at a time, and waits for it for as long as the context lets it. The
+// context is used until Unlock, and its end releases the lock. If this program ends or loses its connection, the lock
+// is released after ttl.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.lock(ctx, ttl, func(lease *Lease) (uint64, error) { return lease.Lock(ctx, name) })
 }
 
-// TryLock does the same, and waits at most so long. It returns ErrLockHeld if another one held the lock all the time.
+// TryLock does the same, and waits at most the given time. It returns ErrLockHeld if another lease held the lock for
+// the whole wait.
 func (c *Client) TryLock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
 	return c.lock(ctx, ttl, func(lease *Lease) (uint64, error) { return lease.TryLock(ctx, name, wait) })
 }
@@ -216,15 +219,15 @@ func (c *Client) Locked(
 	return run(lock.Context(), lock.Token)
 }
 
-// LeaseState is how a lease stands.
+// LeaseState is the state of a lease.
 type LeaseState struct {
-	// Remaining is how long it still lives unless it is kept alive; TTL how long after that.
+	// Remaining is the time left unless it is renewed; TTL is the time left after a renewal.
 	Remaining, TTL time.Duration
 	// Keys are those of the client's database that are attached to it, Locks the names of the locks that it holds.
 	Keys, Locks []string
 }
 
-// LeaseOf returns how a lease stands, or ErrLeaseLost if it has ended.
+// LeaseOf returns the state of a lease, or ErrLeaseLost if it has ended.
 func (c *Client) LeaseOf(ctx context.Context, id uint64) (LeaseState, error) {
 	response, err := read(ctx, c, kvv1.KVServiceClient.LeaseGet, &kvv1.LeaseGetRequest{LeaseId: id, WithAttached: true})
 	found := LeaseState{
@@ -239,7 +242,7 @@ func (c *Client) LeaseOf(ctx context.Context, id uint64) (LeaseState, error) {
 	return found, err
 }
 
-// Leases yields the numbers of all leases, in the order in which they were made. An error is the last pair.
+// Leases yields the ids of all leases, in the order of their creation. An error is the last pair.
 func (c *Client) Leases(ctx context.Context) iter.Seq2[uint64, error] {
 	request := &kvv1.LeaseListRequest{}
 	return pages(func() ([]uint64, string, error) {
@@ -249,9 +252,9 @@ func (c *Client) Leases(ctx context.Context) iter.Seq2[uint64, error] {
 	})
 }
 
-// LockState is how a lock stands.
+// LockState is the state of a lock.
 type LockState struct {
-	// LeaseID and Token are those of who holds it; 0 if nobody does.
+	// LeaseID and Token are those of the holder; 0 if nobody does.
 	LeaseID, Token uint64
 	// Waiting is how many wait for it.
 	Waiting uint32

@@ -20,8 +20,9 @@ const (
 	messagesPerStream = 20
 )
 
-// Pipeline collects commands that are sent together, by far the fastest way in. It is not atomic. Its commands run in
-// order; one that the cluster refused or lost is sent again, and may then run after those behind it.
+// Pipeline collects commands that are sent together, which is by far the fastest way to send many. It is not atomic.
+// Its commands run in order; one that the cluster refused or lost is sent again, and may then run after those behind
+// it.
 type Pipeline struct {
 	client *Client
 	queued []queued
@@ -78,7 +79,7 @@ func (p *Pipeline) Get(key string) *Pipeline { return p.Command("GET", key) }
 // Set stores a string.
 func (p *Pipeline) Set(key string, value []byte) *Pipeline { return p.Command("SET", key, value) }
 
-// SetTTL stores a string for a while.
+// SetTTL stores a string with a TTL.
 func (p *Pipeline) SetTTL(key string, value []byte, after time.Duration) *Pipeline {
 	return p.Command("SET", key, value, "PX", int64((after+time.Millisecond-1)/time.Millisecond))
 }
@@ -165,7 +166,7 @@ type batches struct {
 	unknown map[int]*Error
 }
 
-// runsOnce tells whether all that has no result may be sent again.
+// runsOnce reports whether all that has no result may be sent again.
 func (b *batches) runsOnce() bool {
 	for _, position := range b.waiting {
 		if !b.queued[position].runsOnce {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// mayPass tells whether the same request may fare better a little later.
+// mayPass reports whether the same request may succeed a little later.
 func mayPass(err *Error) bool {
 	switch err.Reason {
 	case "OUT_OF_MEMORY": // does not pass by itself
@@ -27,15 +27,15 @@ func mayPass(err *Error) bool {
 	return false
 }
 
-// isSafe tells whether a request that failed may be repeated. runsOnce says that twice is the same as once: a read, or a
-// write with a request id, which the cluster runs once however often it comes.
+// isSafe reports whether a request that failed may be retried. runsOnce says that twice is the same as once: a read, or
+// a write with a request id, which the cluster runs once however often it comes.
 func isSafe(err *Error, runsOnce bool) bool {
 	return mayPass(err) && (runsOnce || err.outcome == ErrNotApplied)
 }
 
-// isFirstAnswer tells whether an error is one that only the command itself answers, when it runs. The cluster remembers it
-// for the request id: so the first attempt came to the same. Any other refusal may precede the look at the request id, and
-// tells nothing of the first attempt.
+// isFirstAnswer reports whether an error is one that only the command itself answers, when it runs. The cluster
+// remembers it for the request id: so the first attempt came to the same. Any other refusal may precede the look at the
+// request id, and tells nothing of the first attempt.
 func isFirstAnswer(err *Error) bool {
 	switch err.Reason {
 	case "WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG":
@@ -44,8 +44,8 @@ func isFirstAnswer(err *Error) bool {
 	return false
 }
 
-// afterUnknown returns what to tell of a request that failed, after an attempt whose outcome is unknown, nil if there was
-// none.
+// afterUnknown returns the error to report for a request that failed, after an attempt whose outcome is unknown, nil if
+// there was none.
 func afterUnknown(unknown, err *Error) *Error {
 	if unknown == nil || err.outcome == ErrOutcomeUnknown || isFirstAnswer(err) {
 		return err
@@ -64,7 +64,8 @@ func afterUnknown(unknown, err *Error) *Error {
 	}
 }
 
-// ofRead returns what to tell of a request that only reads and failed: nothing was done, whatever became of the call.
+// ofRead returns the error to report for a request that only reads and failed: nothing was done, whatever became of the
+// call.
 func ofRead(err *Error) *Error {
 	if err.outcome != ErrOutcomeUnknown {
 		return err
@@ -74,7 +75,7 @@ func ofRead(err *Error) *Error {
 	return &told
 }
 
-// isNodeAtFault tells whether another node should be asked next.
+// isNodeAtFault reports whether another node should be asked next.
 func isNodeAtFault(err *Error) bool {
 	switch err.Reason {
 	case "NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER", "REMOVED", "DIVERGED", "SHARD_UNREACHABLE":
@@ -85,7 +86,7 @@ func isNodeAtFault(err *Error) bool {
 	return false
 }
 
-// lostCall tells whether a call without details ended because the node, or the way to it, broke.
+// lostCall reports whether a call without details ended because the node, or the way to it, broke.
 func lostCall(code codes.Code) bool {
 	switch code {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Internal, codes.Unknown:
@@ -129,7 +130,7 @@ func (a *attempts) probe(now time.Time) time.Duration {
 	return min(a.options.attemptTimeout/3, a.limit(now))
 }
 
-// told returns what to tell of an attempt that failed, if it is the last one.
+// told returns the error to report of an attempt that failed, if it is the last one.
 func (a *attempts) told(err *Error) *Error {
 	told := afterUnknown(a.unknown, err)
 	if err.outcome == ErrOutcomeUnknown {

@@ -21,7 +21,7 @@ func Key(key string) Keys { return Keys{one: &key} }
 // Prefix means all keys that begin so.
 func Prefix(prefix string) Keys { return Keys{prefix: prefix} }
 
-// Between means the keys from first on and before end, in the order of their bytes; with an empty end all from first on.
+// Between means the keys from first up to end, exclusive, in byte order; with an empty end all from first on.
 func Between(first, end string) Keys {
 	return Keys{bounds: &kvv1.KeyRange{First: []byte(first), End: []byte(end)}}
 }
@@ -41,7 +41,7 @@ type RangeEntry struct {
 
 // RangeOptions say how keys are listed.
 type RangeOptions struct {
-	// Limit is how many keys at most; 0 for all.
+	// Limit is the maximum number of keys; 0 for all.
 	Limit int
 	// Reverse begins with the last key.
 	Reverse bool
@@ -52,8 +52,8 @@ type RangeOptions struct {
 // pageKeysMax is how many keys a page may have.
 const pageKeysMax = 10_000
 
-// Range yields keys in the order of their bytes. One that is there from the beginning to the end is yielded exactly once.
-// An error is the last pair.
+// Range yields keys in byte order. A key that exists throughout the iteration is yielded exactly once. An error is the
+// last pair.
 func (c *Client) Range(ctx context.Context, keys Keys, how RangeOptions) iter.Seq2[RangeEntry, error] {
 	return func(yield func(RangeEntry, error) bool) {
 		if keys.one != nil {
@@ -89,8 +89,8 @@ func (c *Client) Range(ctx context.Context, keys Keys, how RangeOptions) iter.Se
 	}
 }
 
-// DeleteRange removes keys in one step and returns how many there were. The limit is how many at most, the first ones; 0
-// for all, which may be 100,000.
+// DeleteRange removes keys atomically and returns how many were removed. The limit removes only that many, from the
+// start. With 0, a range may have up to 100,000 keys.
 func (c *Client) DeleteRange(ctx context.Context, keys Keys, limit uint32) (uint64, error) {
 	if keys.one != nil {
 		return 0, errOneKey
@@ -105,9 +105,9 @@ func (c *Client) DeleteRange(ctx context.Context, keys Keys, limit uint32) (uint
 	return response.GetDeleted(), err
 }
 
-// CompareAndSwap stores a string in the place of the expected one, and tells whether it did. If not, it returns the string
-// that is there instead. Nil as the expected string says that the key must not exist; nil as the value removes the key.
-// Options say when the key expires, and nothing else.
+// CompareAndSwap stores a string if the key has the expected value, and returns whether it did. If not, it returns the
+// string that is there instead. Nil as the expected string says that the key must not exist; nil as the value removes
+// the key. Options say when the key expires, and nothing else.
 func (c *Client) CompareAndSwap(
 	ctx context.Context, key string, expected, value []byte, options ...SetOption,
 ) (bool, []byte, error) {

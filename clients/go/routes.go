@@ -62,14 +62,14 @@ func withPort(address string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// chosen returns whom to ask, "" if it has to be found out first.
+// chosen returns the node to ask, "" if it has to be found out first.
 func (r *routes) chosen() string {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	return r.target
 }
 
-// candidates returns whom to ask who leads, in order: those that failed of late come last, the latest at the end.
+// candidates returns the nodes to ask for the leader, with those that failed recently last.
 func (r *routes) candidates(now time.Time) []string {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -99,7 +99,7 @@ func (r *routes) failed(address string, now time.Time) {
 	}
 }
 
-// learned notes what the node at an address said of the cluster, and returns whom to ask.
+// learned notes what the node at an address said of the cluster, and returns the node to ask.
 func (r *routes) learned(address string, status *clusterv1.StatusResponse, now time.Time) string {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()

@@ -15,19 +15,19 @@ type Scored struct {
 	Score  float64
 }
 
-// ScoreCondition says what must hold of a member for its score to be set.
+// ScoreCondition is the condition for setting a member's score.
 type ScoreCondition = kvv1.ScoreCondition
 
 const (
 	// ScoreAlways sets it in any case.
 	ScoreAlways ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_UNSPECIFIED
-	// ScoreIfAbsent sets it only if the member is not there.
+	// ScoreIfAbsent sets it only if the member does not exist.
 	ScoreIfAbsent ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_ABSENT
-	// ScoreIfPresent sets it only if the member is there.
+	// ScoreIfPresent sets it only if the member exists.
 	ScoreIfPresent ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_PRESENT
-	// ScoreIfGreater sets it only if the member is not there, or has a lower one.
+	// ScoreIfGreater sets it only if the member does not exist, or has a lower one.
 	ScoreIfGreater ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_GREATER
-	// ScoreIfLess sets it only if the member is not there, or has a higher one.
+	// ScoreIfLess sets it only if the member does not exist, or has a higher one.
 	ScoreIfLess ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_LESS
 )
 
@@ -38,13 +38,13 @@ type Range struct {
 	Text  *kvv1.TextRange
 	// Reverse begins with the highest; for SortedSetRange only, as are the following.
 	Reverse bool
-	// Limit is at most how many; 0 for all. Not with Rank, which says it itself.
+	// Limit is the maximum number of members; 0 for all. Not allowed with Rank.
 	Limit uint32
-	// Offset is how many to leave out at first; not with Rank.
+	// Offset is the number of members to skip; not with Rank.
 	Offset uint64
 }
 
-// SortedSetAdd gives members their scores in one step and returns how many are new or have another score.
+// SortedSetAdd sets the scores of members atomically and returns how many were added or changed.
 func (c *Client) SortedSetAdd(ctx context.Context, key string, condition ScoreCondition, members ...Scored) (uint64, error) {
 	request := &kvv1.SortedSetAddRequest{
 		Database: c.options.database, Key: []byte(key), Condition: condition, RequestId: c.newID(),
@@ -56,7 +56,7 @@ func (c *Client) SortedSetAdd(ctx context.Context, key string, condition ScoreCo
 	return response.GetChanged(), err
 }
 
-// SortedSetIncrement adds to the score of a member, 0 without one, and returns the sum.
+// SortedSetIncrement adds to the score of a member, which is 0 if missing, and returns the sum.
 func (c *Client) SortedSetIncrement(ctx context.Context, key, member string, delta float64) (float64, error) {
 	request := &kvv1.SortedSetIncrementRequest{
 		Database: c.options.database, Key: []byte(key), Member: []byte(member), Delta: &delta, RequestId: c.newID(),
@@ -65,12 +65,12 @@ func (c *Client) SortedSetIncrement(ctx context.Context, key, member string, del
 	return response.GetScore(), err
 }
 
-// SortedSetRemove removes members in one step and returns how many there were.
+// SortedSetRemove removes members atomically and returns how many were removed.
 func (c *Client) SortedSetRemove(ctx context.Context, key string, members ...string) (uint64, error) {
 	return c.sortedSetRemove(ctx, &kvv1.SortedSetRemoveRequest{Key: []byte(key), Members: encoded(members)})
 }
 
-// SortedSetRemoveRange removes the members in a range, which must name one, and returns how many there were.
+// SortedSetRemoveRange removes the members in a range, which must name one, and returns how many were removed.
 func (c *Client) SortedSetRemoveRange(ctx context.Context, key string, which Range) (uint64, error) {
 	request := &kvv1.SortedSetRemoveRequest{Key: []byte(key)}
 	switch {
@@ -101,8 +101,8 @@ func (c *Client) SortedSetScore(ctx context.Context, key string, members ...stri
 	return scores, err
 }
 
-// SortedSetRank returns at which place a member stands, from 0 and the lowest score (the highest with reverse), and
-// whether it does.
+// SortedSetRank returns the rank of a member, counted from 0 at the lowest score (the highest with reverse), and
+// whether it exists.
 func (c *Client) SortedSetRank(ctx context.Context, key, member string, reverse bool) (uint64, bool, error) {
 	request := &kvv1.SortedSetRankRequest{
 		Database: c.options.database, Key: []byte(key), Member: []byte(member), Reverse: reverse,

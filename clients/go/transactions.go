@@ -15,21 +15,20 @@ const (
 	Equal Comparison = kvv1.CompareResult_COMPARE_RESULT_UNSPECIFIED
 	// NotEqual says that the string at the key is another one, or that there is none.
 	NotEqual Comparison = kvv1.CompareResult_COMPARE_RESULT_NOT_EQUAL
-	// Greater says that the string at the key comes later in the order of bytes.
+	// Greater says that the string at the key comes later in byte order.
 	Greater Comparison = kvv1.CompareResult_COMPARE_RESULT_GREATER
-	// Less says that the string at the key comes earlier in the order of bytes.
+	// Less says that the string at the key comes earlier in byte order.
 	Less Comparison = kvv1.CompareResult_COMPARE_RESULT_LESS
 )
 
-// Transaction is what is expected of keys, and commands for either case. They run as a whole, with nothing of others in
-// between.
+// Transaction has conditions on keys, and the commands to run if they hold or fail. They run atomically.
 type Transaction struct {
 	client  *Client
 	request *kvv1.TxnRequest
 	err     error
 }
 
-// Transaction returns one that expects nothing and does nothing. It is used by one goroutine at a time.
+// Transaction returns an empty transaction. It is used by one goroutine at a time.
 func (c *Client) Transaction() *Transaction {
 	return &Transaction{client: c, request: &kvv1.TxnRequest{Database: c.options.database}}
 }
@@ -39,12 +38,12 @@ func (t *Transaction) expect(what *kvv1.Compare) *Transaction {
 	return t
 }
 
-// ExpectValue expects that the string at a key compares so with this one.
+// ExpectValue expects that the string at a key compares with this one in the given way.
 func (t *Transaction) ExpectValue(key string, comparison Comparison, value []byte) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Value{Value: value}, Result: comparison})
 }
 
-// ExpectExists expects that a key exists, of whatever type, or that it does not.
+// ExpectExists expects that a key exists, of any type, or that it does not.
 func (t *Transaction) ExpectExists(key string, exists bool) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Exists{Exists: exists}})
 }
@@ -55,17 +54,17 @@ func (t *Transaction) ExpectVersion(key string, comparison Comparison, version u
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Version{Version: version}, Result: comparison})
 }
 
-// ExpectLock expects that a lock is held with this token: who writes still holds it.
+// ExpectLock expects that a lock is still held with this fencing token.
 func (t *Transaction) ExpectLock(name string, token uint64) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(name), Target: &kvv1.Compare_LockToken{LockToken: token}})
 }
 
-// Success adds a command to run if all is as expected; arguments are those of Client.Execute.
+// Success adds a command to run if all conditions hold; arguments are those of Client.Execute.
 func (t *Transaction) Success(args ...any) *Transaction {
 	return t.add(&t.request.Success, args)
 }
 
-// Failure adds a command to run if anything is not as expected.
+// Failure adds a command to run if any condition fails.
 func (t *Transaction) Failure(args ...any) *Transaction {
 	return t.add(&t.request.Failure, args)
 }
@@ -80,8 +79,8 @@ func (t *Transaction) add(to *[]*kvv1.Command, args []any) *Transaction {
 	return t
 }
 
-// Execute runs the transaction. It tells whether all was as expected, and returns one result for each command that ran, in
-// order. The error is that of the first command that failed, if one did; the others ran nevertheless.
+// Execute runs the transaction. It returns whether all conditions held, and returns one result for each command that
+// ran, in order. The error is that of the first command that failed, if one did; the others still ran.
 func (t *Transaction) Execute(ctx context.Context) (bool, []Result, error) {
 	if t.err != nil {
 		return false, nil, t.err

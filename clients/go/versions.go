@@ -14,7 +14,8 @@ type Versioned struct {
 	Type string
 	// Value is the string; nil for the other types.
 	Value []byte
-	// Collection is all that a key of another type holds, as Execute returns it for HGETALL, LRANGE and their like.
+	// Collection is all that a key of another type holds, as Execute returns it for HGETALL, LRANGE and similar
+	// commands.
 	Collection any
 }
 
@@ -27,7 +28,7 @@ func (c *Client) GetVersioned(ctx context.Context, key string) (Versioned, error
 	return Versioned{response.GetVersion(), response.GetType(), response.Value, valueOf(response.GetCollection())}, nil
 }
 
-// Version returns the version of a key of any type, 0 if it does not exist. Every change makes it greater.
+// Version returns the version of a key of any type, 0 if it does not exist. Every change increases it.
 func (c *Client) Version(ctx context.Context, key string) (uint64, error) {
 	response, err := c.getVersioned(ctx, key, kvv1.Versioning_VERSIONING_WITHOUT_CONTENT)
 	return response.GetVersion(), err

@@ -13,17 +13,17 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// ChangeKind says what became of a key.
+// ChangeKind says how a key has changed.
 type ChangeKind = kvv1.ChangeKind
 
 const (
-	// Stored: the key is there, new or changed.
+	// Stored: the key was created or changed.
 	Stored ChangeKind = kvv1.ChangeKind_CHANGE_KIND_STORED
 	// Removed: the key is gone.
 	Removed ChangeKind = kvv1.ChangeKind_CHANGE_KIND_REMOVED
 	// Flushed: all keys of the database are gone.
 	Flushed ChangeKind = kvv1.ChangeKind_CHANGE_KIND_FLUSHED
-	// Swapped: the database has the keys of another one, which have to be read anew.
+	// Swapped: the database has the keys of another one, which have to be read again.
 	Swapped ChangeKind = kvv1.ChangeKind_CHANGE_KIND_SWAPPED
 )
 
@@ -31,7 +31,7 @@ const (
 type Position struct {
 	// Index is that of an entry of the log.
 	Index uint64
-	// Place is how many changes of this entry come before.
+	// Place is the number of earlier changes in this entry.
 	Place uint32
 }
 
@@ -53,16 +53,16 @@ type Change struct {
 	Position      Position
 }
 
-// WatchOptions say which changes are told, and how much of them.
+// WatchOptions say which changes are reported, and in how much detail.
 type WatchOptions struct {
-	// WithPrevious asks what keys held before.
+	// WithPrevious adds the previous values.
 	WithPrevious bool
-	// From is where to begin, such as the Position of another watch; with its zero value the changes from now on are told.
+	// From is where to begin, such as the Position of another watch; with its zero value the changes from now on are
+	// reported.
 	From Position
 }
 
-// Watch tells of changes of keys. One that lost its node goes on at another one where it was: no change is missing and none
-// comes twice.
+// Watch reports changes of keys. If its node fails, it resumes on another one, without missing or repeating a change.
 type Watch struct {
 	client  *Client
 	given   context.Context //nolint:containedctx // a watch is a call that lasts
@@ -80,8 +80,8 @@ type Watch struct {
 	owners    []string        // the nodes of the shard that owns the keys, which a node of another shard has named
 }
 
-// Watch begins to watch keys. Whoever reads keys after it returns, and applies the changes to them, has them as they are. The
-// context is used until the watch is closed, and its end closes it.
+// Watch begins to watch keys. To keep a copy, read the keys after it returns and apply the changes. The context is used
+// until the watch is closed, and its end closes it.
 func (c *Client) Watch(ctx context.Context, keys Keys, what WatchOptions) (*Watch, error) {
 	request := &kvv1.WatchRequest{Database: c.options.database, WithPrevious: what.WithPrevious}
 	switch {
@@ -109,7 +109,7 @@ func (c *Client) Watch(ctx context.Context, keys Keys, what WatchOptions) (*Watc
 // Close ends the watch; a loop over it ends too.
 func (w *Watch) Close() { w.end() }
 
-// Position is behind the last change that was told: another watch goes on there, also in another process.
+// Position is the position after the last reported change. Another watch can resume there, also in another process.
 func (w *Watch) Position() Position {
 	if len(w.changes) > 0 {
 		return Position{w.changes[0].GetIndex(), w.changes[0].GetPlace()}
@@ -117,8 +117,9 @@ func (w *Watch) Position() Position {
 	return Position{w.request.GetStart().GetIndex(), w.request.GetStart().GetPlace()}
 }
 
-// Changes yields changes as they happen, until the watch is closed. An error is the last pair: that of the context if it has
-// ended, or ErrCompacted if the next change is no longer kept. After any other one, another loop goes on where this one was.
+// Changes yields changes as they happen, until the watch is closed. An error is the last pair: that of the context if
+// it has ended, or ErrCompacted if the next change is no longer kept. After any other one, a new loop resumes where
+// this one stopped.
 func (w *Watch) Changes() iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		for {
@@ -227,7 +228,7 @@ func (w *Watch) next(wasOpen bool) *Error {
 	return nil
 }
 
-// choose returns whom to ask: the leader, but if changes are missing there, each other node once.
+// choose returns the node to ask: the leader, but if changes are missing there, each other node once.
 func (w *Watch) choose(attempts *attempts) (string, error) {
 	if len(w.owners) > 0 {
 		address := w.owners[0]

@@ -117,7 +117,7 @@ class Gate:
         if context.time_remaining() == 0:
             raise DeadlinePassed
         if self.running > self._config.maxclients:
-            raise Overloaded(f"{self.running} calls are under way, allowed are {self._config.maxclients} (maxclients)")
+            raise Overloaded(f"{self.running} calls are running, the limit is {self._config.maxclients} (maxclients)")
         authorization, address = authorization_of(context), address_of(context)
         if authorization is not None:
             await await_new_password(self._rights, self._catch_up, authorization, address)
@@ -127,7 +127,7 @@ class Gate:
         """Reserve memory for a request. Raise Overloaded if other requests leave no room for it."""
         if self.request_bytes and self.request_bytes + size_bytes > self._config.query_buffer_bytes_max:
             allowed = f"{self._config.query_buffer_bytes_max} (query-buffer-bytes-max)"
-            raise Overloaded(f"requests of {self.request_bytes} bytes wait already, allowed are {allowed}")
+            raise Overloaded(f"requests of {self.request_bytes} bytes are already waiting, the limit is {allowed}")
         self.request_bytes += size_bytes
 
     def give_back(self, size_bytes: int) -> None:

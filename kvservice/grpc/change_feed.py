@@ -470,5 +470,5 @@ def _pause_of(request: kv_pb2.WatchRequest) -> float:
         return PROGRESS_SECONDS
     milliseconds = ttl_ms(request.progress_interval, "progress_interval")
     if milliseconds not in PROGRESS_MS:
-        raise InvalidField("progress_interval", f"is {milliseconds} ms, allowed are 100 ms to an hour")
+        raise InvalidField("progress_interval", f"must be between 100 ms and 1 hour, got {milliseconds} ms")
     return milliseconds / 1000

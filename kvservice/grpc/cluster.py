@@ -129,7 +129,7 @@ class ClusterService:
         check_duration(request.catch_up_timeout, "catch_up_timeout")
         seconds = request.catch_up_timeout.seconds + request.catch_up_timeout.nanos / 1e9 or CATCH_UP_SECONDS
         if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
-            description = f"is {seconds:g} s, allowed are more than 0 and not more than {CATCH_UP_SECONDS_MAX}"
+            description = f"must be above 0 and at most {CATCH_UP_SECONDS_MAX} s, got {seconds:g} s"
             raise InvalidField("catch_up_timeout", description)
         with self._leader_hint(context):
             await self._administration.promote(_checked_name(request.name), seconds)

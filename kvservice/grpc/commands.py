@@ -58,11 +58,11 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
         hint = "; set the field database" if name == b"SELECT" else ""
         return RequestError(f"'{shown}' is about a connection, and a call is none{hint}")
     if len(args) > ARGS_MAX:
-        return RequestError(f"{len(args)} arguments, allowed are 1..{ARGS_MAX}")
+        return RequestError(f"a command must have between 1 and {ARGS_MAX} arguments, got {len(args)}")
     longest = max(map(len, args))
     if longest > config.value_bytes_max:
         return RequestError(
-            f"an argument is {longest} bytes long, allowed are 0..{config.value_bytes_max} (value-bytes-max)"
+            f"an argument must be at most {config.value_bytes_max} bytes long (value-bytes-max), got {longest}"
         )
     return None
 
@@ -99,14 +99,14 @@ def check_database(database: int, machine: Machine, field: str = "database") -> 
     """Return ``database``, or raise InvalidField if it does not exist on every member."""
     if not machine.context.may_select(database):
         count = min(machine.context.database_count, len(machine.databases))
-        raise InvalidField(field, f"{database} is out of range, allowed are 0..{count - 1}")
+        raise InvalidField(field, f"{database} is out of range; it must be between 0 and {count - 1}")
     return database
 
 
 def check_key(key: bytes, field: str, config: Config) -> bytes:
     """Return ``key``, or raise InvalidField if it is too long."""
     if len(key) > config.key_bytes_max:
-        raise InvalidField(field, f"is {len(key)} bytes long, allowed are 0..{config.key_bytes_max} (key-bytes-max)")
+        raise InvalidField(field, f"must be at most {config.key_bytes_max} bytes long (key-bytes-max), got {len(key)}")
     return key
 
 
@@ -128,7 +128,7 @@ def check_not_empty(request: Message, field: str) -> None:
 def check_keys(keys: list[bytes], config: Config) -> list[bytes]:
     """Return ``keys``, or raise InvalidField if there are none or too many, or one is too long."""
     if not 0 < len(keys) < ARGS_MAX:
-        raise InvalidField("keys", f"has {len(keys)} keys, allowed are 1..{ARGS_MAX - 1}")
+        raise InvalidField("keys", f"must have between 1 and {ARGS_MAX - 1} keys, got {len(keys)}")
     if max(map(len, keys)) > config.key_bytes_max:
         for position, key in enumerate(keys):
             check_key(key, f"keys[{position}]", config)
@@ -138,7 +138,7 @@ def check_keys(keys: list[bytes], config: Config) -> list[bytes]:
 def check_value(value: bytes, field: str, config: Config) -> bytes:
     """Return ``value``, or raise InvalidField if it is too long."""
     if len(value) > config.value_bytes_max:
-        description = f"is {len(value)} bytes long, allowed are 0..{config.value_bytes_max} (value-bytes-max)"
+        description = f"must be at most {config.value_bytes_max} bytes long (value-bytes-max), got {len(value)}"
         raise InvalidField(field, description)
     return value
 
@@ -147,7 +147,7 @@ def check_values(values: list[bytes], field: str, config: Config) -> list[bytes]
     """Return ``values``, or raise InvalidField if there are none or too many, or one is too long."""
     count_max = ARGS_MAX - 8  # leaves room for the command's other arguments
     if not 0 < len(values) <= count_max:
-        raise InvalidField(field, f"has {len(values)} elements, allowed are 1..{count_max}")
+        raise InvalidField(field, f"must have between 1 and {count_max} elements, got {len(values)}")
     if max(map(len, values)) > config.value_bytes_max:
         for position, value in enumerate(values):
             check_value(value, f"{field}[{position}]", config)
@@ -166,11 +166,11 @@ def check_duration(duration: Duration, field: str) -> None:
     seconds, nanos = duration.seconds, duration.nanos
     if abs(seconds) > DURATION_SECONDS_MAX:
         allowed = f"{-DURATION_SECONDS_MAX}..{DURATION_SECONDS_MAX}"
-        raise InvalidField(field, f"seconds is {seconds}, allowed are {allowed}")
+        raise InvalidField(field, f"seconds must be within {allowed}, got {seconds}")
     least = 0 if seconds > 0 else -NANOS_MAX
     most = 0 if seconds < 0 else NANOS_MAX
     if not least <= nanos <= most:
-        raise InvalidField(field, f"nanos is {nanos}, allowed are {least}..{most} where seconds is {seconds}")
+        raise InvalidField(field, f"nanos must be within {least}..{most} if seconds is {seconds}, got {nanos}")
 
 
 def ttl_ms(ttl: Duration, field: str) -> int:
@@ -178,17 +178,17 @@ def ttl_ms(ttl: Duration, field: str) -> int:
     check_duration(ttl, field)
     milliseconds = ttl.seconds * 1000 - (-ttl.nanos // 1_000_000)
     if not 0 < milliseconds <= MS_MAX:
-        raise InvalidField(field, f"is {milliseconds} ms, allowed are 1..{MS_MAX} ms")
+        raise InvalidField(field, f"must be between 1 and {MS_MAX} ms, got {milliseconds} ms")
     return milliseconds
 
 
 def deadline_ms(time: Timestamp, field: str) -> int:
     """Return a time in ms since 1970, rounded down. Raise InvalidField unless it is well-formed and after 1970."""
     if not 0 <= time.nanos <= NANOS_MAX:
-        raise InvalidField(field, f"nanos is {time.nanos}, allowed are 0..{NANOS_MAX}")
+        raise InvalidField(field, f"nanos must be between 0 and {NANOS_MAX}, got {time.nanos}")
     milliseconds = time.seconds * 1000 + time.nanos // 1_000_000
     if not 0 < milliseconds <= MS_MAX:
-        raise InvalidField(field, f"is {milliseconds} ms after 1970, allowed are 1..{MS_MAX} ms")
+        raise InvalidField(field, f"must be between 1 and {MS_MAX} ms after 1970, got {milliseconds} ms")
     return milliseconds
 
 

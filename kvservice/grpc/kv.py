@@ -172,7 +172,7 @@ class KeyValueService:
         """MSET or MSETNX."""
         count, count_max = len(request.entries), (ARGS_MAX - 1) // 2
         if not 0 < count <= count_max:
-            raise InvalidField("entries", f"has {count} entries, allowed are 1..{count_max}")
+            raise InvalidField("entries", f"must have between 1 and {count_max} entries, got {count}")
         args = [b"MSETNX" if request.if_all_absent else b"MSET"]
         for position, entry in enumerate(request.entries):
             if not request.request_id:

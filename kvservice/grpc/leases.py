@@ -73,7 +73,7 @@ class LeaseCalls:
             raise InvalidField("ttl", "is required")
         milliseconds = ttl_ms(request.ttl, "ttl")
         if milliseconds not in TTL_MS:
-            raise InvalidField("ttl", f"is {milliseconds} ms, allowed are a second to 30 days")
+            raise InvalidField("ttl", f"must be between 1 second and 30 days, got {milliseconds} ms")
         number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds])
         return kv_pb2.LeaseGrantResponse(header=self._backend.header(), lease_id=number, ttl=duration_of(milliseconds))
 
@@ -109,7 +109,7 @@ class LeaseCalls:
     async def list(self, request: kv_pb2.LeaseListRequest, context: CallContext) -> kv_pb2.LeaseListResponse:
         """REDAN.LEASE.LIST."""
         if request.page_size > PAGE_MAX:
-            raise InvalidField("page_size", f"is {request.page_size}, allowed are 0..{PAGE_MAX}")
+            raise InvalidField("page_size", f"must be between 0 and {PAGE_MAX}, got {request.page_size}")
         last = cursor_in(self._backend, request.page_token, ASKED)
         count = request.page_size or PAGE_DEFAULT
         args = [LIST, b"%d" % last, b"%d" % count]

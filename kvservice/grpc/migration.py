@@ -74,7 +74,7 @@ class MigrationService:
         if not 0 < len(request.holder) <= HOLDER_CHARACTERS_MAX:
             raise InvalidField("holder", f"must have 1 to {HOLDER_CHARACTERS_MAX} characters")
         if request.seconds > HOLD_SECONDS_MAX:
-            raise InvalidField("seconds", f"is {request.seconds}, allowed are 0..{HOLD_SECONDS_MAX}")
+            raise InvalidField("seconds", f"must be between 0 and {HOLD_SECONDS_MAX}, got {request.seconds}")
         args = [HOLD_PLAN, b"%d" % request.goal_version, request.holder.encode(), b"%d" % (request.seconds * 1000)]
         if isinstance(reply := await self._backend.one(context, 0, args), ErrorReply):
             raise reply.cause
@@ -103,7 +103,7 @@ class MigrationService:
     async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
         """REDAN.EXEC, or with shards REDAN.IMPORT.REPLAY."""
         if len(request.commands) > PARTS_MAX:
-            raise InvalidField("commands", f"has {len(request.commands)} elements, allowed are 0..{PARTS_MAX}")
+            raise InvalidField("commands", f"must have at most {PARTS_MAX} elements, got {len(request.commands)}")
         if not request.request_id:
             raise InvalidField("request_id", "is required")
         failed: list[tuple[int, Args, str]] = []
@@ -172,7 +172,7 @@ class MigrationService:
     ) -> pb.ReleaseDeadlinesResponse:
         """REDAN.IMPORT.RELEASE."""
         if request.slot >= SLOTS:
-            raise InvalidField("slot", f"is {request.slot}, allowed are 0..{SLOTS - 1}")
+            raise InvalidField("slot", f"must be between 0 and {SLOTS - 1}, got {request.slot}")
         reply = await self._backend.one(context, request.database, [RELEASE, b"%d" % request.slot])
         return pb.ReleaseDeadlinesResponse(next_slot=integer_of(reply))
 

@@ -207,4 +207,4 @@ def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[st
 def _check_count(count: int) -> None:
     """Raise InvalidField if a batch has too many commands."""
     if count > COMMANDS_MAX:
-        raise InvalidField("commands", f"has {count} commands, allowed are 0..{COMMANDS_MAX}")
+        raise InvalidField("commands", f"must have at most {COMMANDS_MAX} commands, got {count}")

@@ -67,7 +67,7 @@ class RangeCalls:
     async def range(self, request: kv_pb2.RangeRequest, context: CallContext) -> kv_pb2.RangeResponse:
         """Return a page of keys."""
         if request.limit > PAGE_SIZE_MAX:
-            raise InvalidField("limit", f"is {request.limit}, allowed are 0..{PAGE_SIZE_MAX}")
+            raise InvalidField("limit", f"must be between 0 and {PAGE_SIZE_MAX}, got {request.limit}")
         listing = _listing_of(request, self._backend)._replace(reverse=request.reverse)
         left = listing
         if request.page_token:
@@ -92,7 +92,7 @@ class RangeCalls:
     ) -> kv_pb2.DeleteRangeResponse:
         """Remove the keys of a range."""
         if request.limit > DELETED_MAX:
-            raise InvalidField("limit", f"is {request.limit}, allowed are 0..{DELETED_MAX}")
+            raise InvalidField("limit", f"must be between 0 and {DELETED_MAX}, got {request.limit}")
         if request.WhichOneof("keys") is None:
             raise InvalidField("keys", "one of prefix and range is required")
         listing = _listing_of(request, self._backend)

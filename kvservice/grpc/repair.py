@@ -46,7 +46,7 @@ class RepairService:
     ) -> pb.CompareMembersResponse:
         """List the keys that differ."""
         if request.limit > KEYS_MAX:
-            raise InvalidField("limit", f"is {request.limit}, allowed are 0..{KEYS_MAX}")
+            raise InvalidField("limit", f"must be between 0 and {KEYS_MAX}, got {request.limit}")
         found = await self._repairs(context).comparison.differences(request.limit or KEYS_DEFAULT)
         return pb.CompareMembersResponse(
             index=found.entry_index,

@@ -22,7 +22,7 @@ def once(table: CommandTable, command: Args, request_id: str, field: str = "requ
         return command
     encoded = request_id.encode()
     if len(encoded) > ID_BYTES_MAX:
-        raise InvalidField(field, f"is {len(encoded)} bytes long, allowed are 0..{ID_BYTES_MAX}")
+        raise InvalidField(field, f"must be at most {ID_BYTES_MAX} bytes long, got {len(encoded)}")
     spec = table.find_any(command[0])
     if spec is None:
         return command

@@ -58,7 +58,7 @@ def scan_query_of(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, backen
 def page_size_of(asked: int) -> int:
     """Validate a requested page size and apply the default. Raise InvalidField."""
     if asked > PAGE_SIZE_MAX:
-        raise InvalidField("page_size", f"is {asked}, allowed are 0..{PAGE_SIZE_MAX}")
+        raise InvalidField("page_size", f"must be between 0 and {PAGE_SIZE_MAX}, got {asked}")
     return asked or PAGE_SIZE_DEFAULT
 
 

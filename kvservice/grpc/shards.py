@@ -208,7 +208,7 @@ def _check(request: pb.PlanShardsRequest) -> None:
     if change in ("add", "remove") and not getattr(request, change).numbers:
         raise InvalidField(f"{change}.numbers", "is empty")
     if request.rebalance.shards > SHARDS_MAX:
-        raise InvalidField("rebalance.shards", f"is {request.rebalance.shards}, allowed are 0..{SHARDS_MAX}")
+        raise InvalidField("rebalance.shards", f"must be between 0 and {SHARDS_MAX}, got {request.rebalance.shards}")
     ranges = request.move.slots
     if change == "move" and not (0 < len(ranges) <= SLOTS and all(each.first <= each.last < SLOTS for each in ranges)):
         raise InvalidField("move.slots", f"must be ranges of the slots 0..{SLOTS - 1}")

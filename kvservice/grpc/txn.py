@@ -50,7 +50,7 @@ def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args
         ("failure", len(request.failure)),
     ):
         if count > PARTS_MAX:
-            raise InvalidField(field, f"has {count} elements, allowed are 0..{PARTS_MAX}")
+            raise InvalidField(field, f"must have at most {PARTS_MAX} elements, got {count}")
     comparisons = [
         _comparison(compare, f"compare[{position}]", config) for position, compare in enumerate(request.compare)
     ]

@@ -31,11 +31,13 @@ class VitalsMetrics(Collector):
         yield raised
         if facts.can_judge:
             yield GaugeMetricFamily(
-                "redan_cluster_may_fail", "Voters that may still fail; negative without a majority.", facts.may_fail
+                "redan_cluster_may_fail",
+                "Voters that can fail without an outage; negative without a majority.",
+                facts.may_fail,
             )
             silent = GaugeMetricFamily(
                 "redan_member_silent_seconds",
-                "For how long another member has not answered; 0 while it does.",
+                "Time since another member last responded; 0 while it responds.",
                 labels=["peer"],
             )
             for member in facts.members:
@@ -57,6 +59,6 @@ class VitalsMetrics(Collector):
             )
         yield GaugeMetricFamily(
             "redan_peer_tls_certificate_end_seconds",
-            "End of the certificate between nodes, since the epoch; 0 = none.",
+            "Expiry time of the certificate between nodes, since the epoch; 0 = none.",
             facts.own.certificate_ends.get("peers", 0),
         )

@@ -11,7 +11,7 @@ import sys
 import kubernetes_validate
 from kubernetes_validate import utils
 
-# It reads a megabyte of definitions anew for every manifest.
+# It reads a megabyte of definitions again for every manifest.
 utils.schema_contents = functools.cache(utils.schema_contents)
 
 

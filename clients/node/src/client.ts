@@ -45,15 +45,15 @@ import {
 import { Watch, type WatchOptions } from './watch.js';
 
 export interface ClientOptions extends Partial<Limits> {
-  /** Who asks; the default user if left out. */
+  /** The ACL user; `default` if omitted. */
   user?: string | undefined;
-  /** Proves who asks; without a user, gRPC carries printable ASCII alone. */
+  /** The password. Without a user, it must be printable ASCII. */
   password?: string | undefined;
-  /** Makes every connection use TLS; `true` trusts the authorities that Node trusts. */
+  /** Makes every connection use TLS; `true` trusts the CAs that Node trusts. */
   tls?: TlsOptions | boolean | undefined;
   /** Number of the database, 0 by default. */
   database?: number;
-  /** Whether writes get ids, true by default; without, one whose outcome is unknown is not repeated. */
+  /** Whether writes get ids, true by default; without them, a write with an unknown outcome is not retried. */
   requestIds?: boolean;
 }
 
@@ -62,22 +62,24 @@ export interface SetOptions {
   ttl?: number;
   /** When the key expires. */
   expireAt?: Date;
-  /** Whether the key expires when it would have without this write. */
+  /** Whether to keep the current expiry time of the key. */
   keepTtl?: boolean;
-  /** The lease that the key lives as long as: `lease.id`. */
+  /** The lease to attach the key to: `lease.id`. */
   leaseId?: bigint;
 }
 
-/** How fresh the answer to a read is. `linearizable`: it reflects every write that was answered before. `stale`: it
- * reflects what the node that is asked has so far, at once and also while there is no leader. */
+/**
+ * The consistency of a read. `linearizable`: it reflects every write that was acknowledged before. `stale`: it reflects
+ * the local state of the node, which may be out of date, at once and also while there is no leader.
+ */
 export type ReadMode = 'linearizable' | 'stale';
 
 /** How calls are made. */
 export interface CallOptions {
   readMode?: ReadMode;
-  /** Ends calls. What they would write may be written nevertheless. */
+  /** Ends calls. Their writes may still be applied. */
   signal?: AbortSignal;
-  /** For a call, with all of its attempts, in ms. */
+  /** For a call, including its retries, in ms. */
   timeout?: number;
 }
 
@@ -97,18 +99,18 @@ export interface Versioned {
   type: string;
   /** The string; null for the other types. */
   value: Buffer | null;
-  /** All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and their like. */
+  /** All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and similar commands. */
   collection: Reply;
 }
 
 export interface RangeOptions {
-  /** At most how many keys; all by default. */
+  /** The maximum number of keys; all by default. */
   limit?: number;
   /** Whether to begin with the last key. */
   reverse?: boolean;
   /** Whether to leave out the strings at the keys. */
   keysOnly?: boolean;
-  /** At most how many keys to ask for at a time, up to 10,000. */
+  /** The maximum number of keys per page, up to 10,000. */
   pageSize?: number;
 }
 
@@ -122,14 +124,14 @@ export interface RangeEntry {
   valueOmitted: boolean;
 }
 
-/** What became of a compareAndSwap. */
+/** The result of compareAndSwap. */
 export interface Swap {
   swapped: boolean;
   /** The string that is there instead of the expected one; null if there is none, or if `swapped` is true. */
   current: Buffer | null;
 }
 
-/** How a lease stands; times in ms. */
+/** The state of a lease; times in ms. */
 export interface LeaseInfo {
   remaining: number;
   ttl: number;
@@ -138,7 +140,7 @@ export interface LeaseInfo {
   locks: Buffer[];
 }
 
-/** How a lock stands: 0 if nobody holds it. */
+/** The state of a lock: 0 if nobody holds it. */
 export interface LockInfo {
   leaseId: bigint;
   token: bigint;
@@ -148,7 +150,7 @@ export interface LockInfo {
 const PAGE_KEYS_MAX = 10_000;
 const READ_MODES = { linearizable: 'READ_MODE_LINEARIZABLE', stale: 'READ_MODE_STALE' } as const;
 
-/** How long a key lives that has no deadline. */
+/** The TTL of a key that does not expire. */
 export const NEVER = Infinity;
 
 /** Reads and writes keys of a cluster. */
@@ -181,7 +183,7 @@ export class Client extends Collections {
     this.#requestIds = options.requestIds ?? true;
   }
 
-  /** End the leases and watches that are open, and close all connections. */
+  /** End all open leases and watches, and close all connections. */
   close(): Promise<void> {
     return this.#connections.close();
   }
@@ -196,14 +198,14 @@ export class Client extends Collections {
     return new Client(this, options);
   }
 
-  /** Return the string at a key, null without one. */
+  /** Return the string at a key, or null if there is none. */
   async get(key: Text): Promise<Buffer | null> {
     const request = this.of(key);
     const response = await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest));
     return response.value ?? null;
   }
 
-  /** Return a key of any type together with its version, which a transaction can expect. */
+  /** Return a key of any type together with its version, which a transaction can compare. */
   async getVersioned(key: Text): Promise<Versioned> {
     const request = { ...this.of(key), versioning: 'VERSIONING_WITH_CONTENT' as const };
     const found = await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest));
@@ -211,7 +213,7 @@ export class Client extends Collections {
     return { version: BigInt(version), type, value: value ?? null, collection: replyOf(collection) };
   }
 
-  /** Return the version of a key of any type, 0 if it does not exist. Every change makes it greater. */
+  /** Return the version of a key of any type, 0 if it does not exist. Every change increases it. */
   async version(key: Text): Promise<bigint> {
     const request = { ...this.of(key), versioning: 'VERSIONING_WITHOUT_CONTENT' as const };
     return BigInt((await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest))).version);
@@ -229,7 +231,7 @@ export class Client extends Collections {
     return (await this.#set(request)).applied;
   }
 
-  /** Store a string and return the one that was there before, null without one. */
+  /** Store a string and return the previous value, or null if there is none. */
   async swap(key: Text, value: Argument, options: SetOptions = {}): Promise<Buffer | null> {
     const response = await this.#set({ ...this.#setRequest(key, value, options), returnPrevious: true });
     return response.previous ?? null;
@@ -248,8 +250,10 @@ export class Client extends Collections {
     return this.write<SetResponse__Output>((kv, ...rest) => kv.set(request, ...rest));
   }
 
-  /** Store a string if the expected one is there, in one step. With `expected` null the key must not exist; with `value`
-   * null it is removed. */
+  /**
+   * Store a string atomically if the key has the expected value. With `expected` null the key must not exist; with
+   * `value` null it is removed.
+   */
   async compareAndSwap(
     key: Text,
     expected: Argument | null,
@@ -268,7 +272,7 @@ export class Client extends Collections {
     return { swapped, current: current ?? null };
   }
 
-  /** Remove keys in one step; return how many there were. */
+  /** Remove keys atomically; return how many were removed. */
   async delete(...keys: Text[]): Promise<number> {
     const request = { ...this.#scope, keys: keys.map(encoded), requestId: this.newId() };
     return Number(
@@ -285,7 +289,7 @@ export class Client extends Collections {
     );
   }
 
-  /** Add to the integer at a key, 0 without one; return the sum, which has up to 64 bits. */
+  /** Add to the integer at a key, which is 0 if missing; return the sum, which has up to 64 bits. */
   async increment(key: Text, delta: number | bigint = 1): Promise<bigint> {
     const request = {
       ...this.of(key),
@@ -298,12 +302,12 @@ export class Client extends Collections {
     );
   }
 
-  /** Let a key expire after so many ms, or at a time; return whether it will: not without the key. */
+  /** Set a key's TTL in ms, or its expiry time; return false if the key does not exist. */
   async expire(key: Text, when: number | Date): Promise<boolean> {
     return this.#expire(key, when instanceof Date ? { expireAt: timestamp(when) } : { ttl: duration(when) });
   }
 
-  /** Take the deadline of a key away; return whether there was one. */
+  /** Remove the expiry time of a key; return whether there was one. */
   async persist(key: Text): Promise<boolean> {
     return this.#expire(key, { persist: true });
   }
@@ -314,7 +318,7 @@ export class Client extends Collections {
       .applied;
   }
 
-  /** Return how many ms a key still lives: NEVER (Infinity) without a deadline, null without the key. */
+  /** Return a key's TTL in ms: NEVER (Infinity) if it has none, and null if the key does not exist. */
   async ttl(key: Text): Promise<number | null> {
     const request = this.of(key);
     const response = await this.read<TtlResponse__Output>((kv, ...rest) => kv.ttl(request, ...rest));
@@ -322,14 +326,14 @@ export class Client extends Collections {
     return response.ttl ? Number(response.ttl.seconds) * 1000 + response.ttl.nanos / 1e6 : NEVER;
   }
 
-  /** Return the strings at several keys, read in one step; null where there is none. */
+  /** Return the strings at several keys, read atomically; null where there is none. */
   async getMany(...keys: Text[]): Promise<(Buffer | null)[]> {
     const request = { ...this.#scope, keys: keys.map(encoded) };
     const response = await this.read<MultiGetResponse__Output>((kv, ...rest) => kv.multiGet(request, ...rest));
     return response.lookups.map((lookup) => lookup.value ?? null);
   }
 
-  /** Store several strings in one step; return whether they were stored. */
+  /** Store several strings atomically; return whether they were stored. */
   async setMany(
     entries: Iterable<readonly [Text, Argument]> | Record<string, Argument>,
     options: { ifAllAbsent?: boolean } = {},
@@ -346,8 +350,10 @@ export class Client extends Collections {
     ).applied;
   }
 
-  /** Yield keys: those that match a pattern of Redis's glob style, all by default. A key that is there from the beginning
-   * to the end is yielded at least once. */
+  /**
+   * Yield keys: those that match a Redis glob pattern, all by default. A key that exists throughout the iteration is
+   * yielded at least once.
+   */
   async *scan(match: Text = '', options: { withValues?: boolean; pageSize?: number } = {}): AsyncGenerator<Entry> {
     let pageToken = '';
     do {
@@ -364,8 +370,10 @@ export class Client extends Collections {
     } while (pageToken !== '');
   }
 
-  /** Yield what `scan` yields, from one stream instead of a call for each page. A stream that breaks goes on at any node
-   * behind its last response. */
+  /**
+   * Yield what `scan` yields, from one stream instead of a call for each page. A broken stream resumes on any node
+   * after its last response.
+   */
   async *scanStream(match: Text = '', options: { withValues?: boolean; pageSize?: number } = {}): AsyncGenerator<Entry> {
     const { withValues = false, pageSize = 0 } = options;
     const request = { ...this.#scope, match: encoded(match), withValues, pageSize };
@@ -374,8 +382,10 @@ export class Client extends Collections {
     }
   }
 
-  /** Yield keys in the order of their bytes: all, those with a prefix, or those from `start` to before `end`. A key that is
-   * there from the beginning to the end is yielded exactly once. */
+  /**
+   * Yield keys in byte order: all, those with a prefix, or those from `start` up to `end`, exclusive. A key that exists
+   * throughout the iteration is yielded exactly once.
+   */
   async *range(options: (Keys | object) & RangeOptions = {}): AsyncGenerator<RangeEntry> {
     const { limit = 0, pageSize = 0, reverse = false, keysOnly = false, ...keys } = options as Keys & RangeOptions;
     const request = {
@@ -398,8 +408,10 @@ export class Client extends Collections {
     } while (pageToken !== '' && left > 0);
   }
 
-  /** Remove the keys with a prefix, or from `start` to before `end`, in one step; return how many there were. `limit` is how
-   * many at most, the first ones; all by default, which may be 100,000. */
+  /**
+   * Remove the keys with a prefix, or from `start` up to `end`, exclusive, atomically; return how many were removed.
+   * `limit` removes only that many, from the start. Without it, a range may have up to 100,000 keys.
+   */
   async deleteRange(options: Keys & { limit?: number }): Promise<number> {
     const { limit = 0, ...keys } = options;
     const which = keysOf(keys);
@@ -419,31 +431,35 @@ export class Client extends Collections {
     return replyOf((await this.#connections.invoke(call, how)).value);
   }
 
-  /** Return an empty pipeline: commands that are sent together, by far the fastest way in. */
+  /** Return an empty pipeline: commands that are sent together, which is by far the fastest way to send many. */
   pipeline(): Pipeline {
     return new Pipeline(this.#connections, this.#scope, this.#requestIds);
   }
 
-  /** Return an empty transaction: commands that run as a whole, depending on what keys hold. */
+  /** Return an empty transaction: commands that run atomically, depending on conditions on keys. */
   transaction(): Transaction {
     const send: Transaction['send'] = (call, isRead) => (isRead ? this.read(call) : this.write(call));
     return new Transaction(this.#scope.database, () => this.newId(), send);
   }
 
-  /** Return an iterator of the changes of a key, of all with a prefix, or of those from `start` to before `end`: from now on,
-   * or from a `position` on. When its node fails it goes on at another one, with no change missing and none twice. It throws
-   * CompactedError for changes that no node keeps any more. */
+  /**
+   * Return an iterator of the changes of a key, of all with a prefix, or of those from `start` up to `end`, exclusive:
+   * from now on, or from a `position` on. If its node fails, it resumes on another one, without missing or repeating a
+   * change. It throws CompactedError for changes that no node keeps any more.
+   */
   watch(options: ({ key: Text } | Keys) & WatchOptions): Watch {
     return new Watch(this.#connections, this.#scope.database, { ...this.#how, ...options });
   }
 
-  /** Make a lease: a deadline for keys and locks, put off until it is closed (`await using`). Should this program end or be
-   * cut off, what is attached to it is gone after `ttl` ms (a second to 30 days). */
+  /**
+   * Make a lease: a TTL for keys and locks, renewed until it is closed (`await using`). If this program ends or loses
+   * its connection, its keys and locks expire after `ttl` ms (a second to 30 days).
+   */
   lease(ttl: number): Promise<Lease> {
     return Lease.grant(this.#connections, ttl, this.newId());
   }
 
-  /** Return how a lease stands; throw LeaseLostError if it has ended. */
+  /** Return the state of a lease; throw LeaseLostError if it has ended. */
   async getLease(leaseId: bigint): Promise<LeaseInfo> {
     const request = { ...this.#scope, leaseId: String(leaseId), withAttached: true };
     const found = await this.read<LeaseGetResponse__Output>((kv, ...rest) => kv.leaseGet(request, ...rest));
@@ -451,7 +467,7 @@ export class Client extends Collections {
     return { remaining: milliseconds(found.remaining), ttl: milliseconds(found.ttl), keys, locks };
   }
 
-  /** Yield the numbers of all leases, in the order in which they were made. */
+  /** Yield the ids of all leases, in the order of their creation. */
   async *listLeases(): AsyncGenerator<bigint> {
     let pageToken = '';
     do {
@@ -462,10 +478,12 @@ export class Client extends Collections {
     } while (pageToken !== '');
   }
 
-  /** Take a lock, which one program at a time holds, until it is released (`await using`). It waits as long as it takes, or
-   * at most `wait` ms: then it throws LockHeldError. Should this program end or be cut off, the next one gets it after `ttl`
-   * ms. Its token is greater than that of every holder before: what the lock protects can refuse who comes with a smaller
-   * one; `transaction().expectLock` does. */
+  /**
+   * Take a lock, which only one program can hold at a time, until it is released (`await using`). It waits
+   * indefinitely, or at most `wait` ms: then it throws LockHeldError. If this program ends or loses its connection, the
+   * lock is released after `ttl` ms. Its fencing token is greater than that of every earlier holder, so a resource can
+   * reject a smaller one, as `transaction().expectLock` does.
+   */
   lock(name: Text, options: LockOptions = {}): Promise<Lock> {
     return Lock.acquire(this.#connections, encoded(name), { ...this.#how, ...options }, this.newId());
   }
@@ -491,7 +509,7 @@ export class Client extends Collections {
     return { leaseId: BigInt(found.leaseId), token: BigInt(found.token), waiting: found.waiting };
   }
 
-  /** Return how the cluster stands, as one of its nodes sees it. */
+  /** Return the status of the cluster, as one of its nodes sees it. */
   status(): Promise<StatusResponse__Output> {
     return this.#connections.status();
   }

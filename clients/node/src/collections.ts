@@ -46,13 +46,15 @@ export type Unary<Response> = (
   callback: requestCallback<Response>,
 ) => ClientUnaryCall;
 export type Answer = { header: ResponseHeader__Output | null };
-/** An end of a list. In at the tail and out at the head makes a queue. */
+/** An end of a list. For a queue, push onto the tail and pop from the head. */
 export type ListEnd = 'head' | 'tail';
 export type SetOperation = 'union' | 'intersection' | 'difference';
 export type ScoreCondition = 'always' | 'ifAbsent' | 'ifPresent' | 'ifGreater' | 'ifLess';
 export type Scored = { member: Buffer; score: number };
-/** Which members of a sorted set: by place from 0, by score, or by text where all have one score. A bound that is left out
- * is none. */
+/**
+ * Which members of a sorted set: by rank from 0, by score, or lexicographically if all have the same score. A bound
+ * that is left out is none.
+ */
 export type Range =
   | { rank: { start?: number; stop?: number } }
   | { score: { min?: number; max?: number; minExcluded?: boolean; maxExcluded?: boolean } }
@@ -87,60 +89,62 @@ function deadline(when: number | Date) {
 export abstract class Collections {
   /** Make a call that changes nothing. */
   protected abstract read<Response extends Answer>(call: Unary<Response>): Promise<Response>;
-  /** Make a call that writes; with `waits` the server may take so many ms longer, and it is not repeated when its outcome
-   * is unknown. */
+  /**
+   * Make a call that writes; with `waits` the server may take so many ms longer, and it is not retried if its outcome
+   * is unknown.
+   */
   protected abstract write<Response extends Answer>(call: Unary<Response>, waits?: number): Promise<Response>;
   /** Return what a request about a key begins with. */
   protected abstract of(key: Text): { database: number; key: Buffer };
   /** Return the identity of a new write, empty if writes get none. */
   protected abstract newId(): string;
 
-  /** Set fields of a hash in one step; return how many are new. With ifAbsent there must be one. */
+  /** Set fields of a hash atomically; return how many are new. With ifAbsent, pass exactly one field. */
   async hashSet(key: Text, fields: Pairs<Argument>, options: { ifAbsent?: boolean } = {}): Promise<number> {
     const entries = pairsOf(fields).map(([field, value]) => ({ field: encoded(field), value: encoded(value) }));
     const request = { ...this.of(key), entries, ifAbsent: options.ifAbsent ?? false, requestId: this.newId() };
     return Number((await this.write<HashSetResponse__Output>((kv, ...rest) => kv.hashSet(request, ...rest))).added);
   }
 
-  /** Return the value of a field, null without one. */
+  /** Return the value of a field, or null if there is none. */
   async hashGet(key: Text, field: Text): Promise<Buffer | null> {
     return (await this.hashGetMany(key, field))[0] ?? null;
   }
 
-  /** Return the values of several fields, read in one step. */
+  /** Return the values of several fields, read atomically. */
   async hashGetMany(key: Text, ...fields: Text[]): Promise<(Buffer | null)[]> {
     const request = { ...this.of(key), fields: fields.map(encoded) };
     const response = await this.read<HashGetResponse__Output>((kv, ...rest) => kv.hashGet(request, ...rest));
     return response.lookups.map((lookup) => lookup.value ?? null);
   }
 
-  /** Return all fields of a hash with their values, read in one step. */
+  /** Return all fields of a hash with their values, read atomically. */
   async hashGetAll(key: Text): Promise<[Buffer, Buffer][]> {
     const request = this.of(key);
     const response = await this.read<HashGetAllResponse__Output>((kv, ...rest) => kv.hashGetAll(request, ...rest));
     return response.entries.map(({ field, value }) => [field, value]);
   }
 
-  /** Remove fields in one step; return how many there were. */
+  /** Remove fields atomically; return how many were removed. */
   async hashDelete(key: Text, ...fields: Text[]): Promise<number> {
     const request = { ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
     const response = await this.write<HashDeleteResponse__Output>((kv, ...rest) => kv.hashDelete(request, ...rest));
     return Number(response.deleted);
   }
 
-  /** Add to the integer in a field, 0 without one; return the sum. */
+  /** Add to the integer in a field, which is 0 if missing; return the sum. */
   async hashIncrement(key: Text, field: Text, delta: number | bigint = 1): Promise<bigint> {
     const request = { ...this.of(key), field: encoded(field), delta: String(delta), requestId: this.newId() };
     const call: Unary<HashIncrementResponse__Output> = (kv, ...rest) => kv.hashIncrement(request, ...rest);
     return BigInt((await this.write(call)).value);
   }
 
-  /** Let fields expire after so many ms, or at a time; return for each whether it exists, and so will expire. */
+  /** Set the TTL of fields in ms, or their expiry time; return for each whether it exists. */
   async hashExpire(key: Text, when: number | Date, ...fields: Text[]): Promise<boolean[]> {
     return this.#hashExpire(key, fields, deadline(when));
   }
 
-  /** Remove the deadlines of fields; return for each whether it had one. */
+  /** Remove the expiry times of fields; return for each whether it had one. */
   async hashPersist(key: Text, ...fields: Text[]): Promise<boolean[]> {
     return this.#hashExpire(key, fields, { persist: true });
   }
@@ -150,15 +154,17 @@ export abstract class Collections {
     return (await this.write<HashExpireResponse__Output>((kv, ...rest) => kv.hashExpire(request, ...rest))).applied;
   }
 
-  /** Return how many ms each field still lives: NEVER (Infinity) without a deadline, null without the field. */
+  /** Return each field's TTL in ms: NEVER (Infinity) if it has none, and null if the field does not exist. */
   async hashTtl(key: Text, ...fields: Text[]): Promise<(number | null)[]> {
     const request = { ...this.of(key), fields: fields.map(encoded) };
     const response = await this.read<HashTtlResponse__Output>((kv, ...rest) => kv.hashTtl(request, ...rest));
     return response.ttls.map(({ exists, ttl }) => (ttl ? milliseconds(ttl) : exists ? Infinity : null));
   }
 
-  /** Set fields in one step, to expire after so many ms, at a time, or when they would have ('keep'); return whether
-   * they were set. A condition is about all the fields. */
+  /**
+   * Set fields atomically, with a TTL in ms, an expiry time, or their current one ('keep'); return whether they were
+   * set. A condition applies to all the fields.
+   */
   async hashSetWithExpiry(
     key: Text,
     fields: Pairs<Argument>,
@@ -176,7 +182,7 @@ export abstract class Collections {
     return (await this.write(call)).applied;
   }
 
-  /** Return the values of fields, and in the same step let them expire after so many ms, at a time, or NEVER. */
+  /** Return the values of fields, and atomically set their TTL in ms, their expiry time, or NEVER. */
   async hashGetAndExpire(key: Text, when: number | Date, ...fields: Text[]): Promise<(Buffer | null)[]> {
     const expiry = when === Infinity ? { persist: true } : deadline(when);
     const request = { ...expiry, ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
@@ -202,7 +208,7 @@ export abstract class Collections {
     } while (pageToken !== '');
   }
 
-  /** Put values at an end of a list, the tail by default, one after the other; return how long it is then. */
+  /** Push values onto one end of a list, the tail by default, in order; return its new length. */
   async listPush(
     key: Text,
     values: readonly Argument[],
@@ -218,8 +224,10 @@ export abstract class Collections {
     return Number((await this.write<ListPushResponse__Output>((kv, ...rest) => kv.listPush(request, ...rest))).length);
   }
 
-  /** Take up to `count` values from the first list that has any; return its key and them, null without. With `wait` it waits
-   * so many ms for one. Such a call is not repeated when its outcome is unknown. */
+  /**
+   * Take up to `count` values from the first list that has any; return its key and the values, or null. With `wait` it
+   * waits up to that many ms for one. Such a call is not retried if its outcome is unknown.
+   */
   async listPop(
     keys: Text | readonly Text[],
     options: { end?: ListEnd; count?: number; wait?: number } = {},
@@ -230,8 +238,10 @@ export abstract class Collections {
     return key === undefined ? null : { key, values };
   }
 
-  /** Move a value from one list to another, by default from the head to the tail; return it, null without one. It waits as
-   * listPop does. */
+  /**
+   * Move a value from one list to another, by default from the head to the tail; return it, or null if there is none.
+   * It waits as listPop does.
+   */
   async listMove(
     source: Text,
     destination: Text,
@@ -249,7 +259,7 @@ export abstract class Collections {
     return (await this.write(call, options.wait)).value ?? null;
   }
 
-  /** Return the values from one position to another, that one included; -1 is the last. */
+  /** Return the values between two indexes, inclusive; -1 is the last. */
   async listRange(key: Text, start = 0, stop = -1): Promise<Buffer[]> {
     const request = { ...this.of(key), start, stop };
     return (await this.read<ListRangeResponse__Output>((kv, ...rest) => kv.listRange(request, ...rest))).values;
@@ -262,19 +272,19 @@ export abstract class Collections {
     return Number(response.length);
   }
 
-  /** Remove all values but those from one position to another, that one included. */
+  /** Remove all values but those between two indexes, inclusive. */
   async listTrim(key: Text, start: number, stop: number): Promise<void> {
     const request = { ...this.of(key), start, stop, requestId: this.newId() };
     await this.write<ListTrimResponse__Output>((kv, ...rest) => kv.listTrim(request, ...rest));
   }
 
-  /** Add members to a set in one step; return how many are new. */
+  /** Add members to a set atomically; return how many are new. */
   async setAdd(key: Text, ...members: Argument[]): Promise<number> {
     const request = { ...this.of(key), members: members.map(encoded), requestId: this.newId() };
     return Number((await this.write<SetAddResponse__Output>((kv, ...rest) => kv.setAdd(request, ...rest))).added);
   }
 
-  /** Remove members of a set in one step; return how many there were. */
+  /** Remove members of a set atomically; return how many were removed. */
   async setRemove(key: Text, ...members: Argument[]): Promise<number> {
     const request = { ...this.of(key), members: members.map(encoded), requestId: this.newId() };
     const response = await this.write<SetRemoveResponse__Output>((kv, ...rest) => kv.setRemove(request, ...rest));
@@ -287,7 +297,7 @@ export abstract class Collections {
     return (await this.read<SetContainsResponse__Output>((kv, ...rest) => kv.setContains(request, ...rest))).contained;
   }
 
-  /** Return all members of a set, read in one step. */
+  /** Return all members of a set, read atomically. */
   async setMembers(key: Text): Promise<Buffer[]> {
     const request = this.of(key);
     return (await this.read<SetMembersResponse__Output>((kv, ...rest) => kv.setMembers(request, ...rest))).members;
@@ -310,13 +320,13 @@ export abstract class Collections {
     return (await this.write<SetPopResponse__Output>((kv, ...rest) => kv.setPop(request, ...rest))).members;
   }
 
-  /** Return the union of sets, their intersection, or what the first has and no other. */
+  /** Return the union of sets, their intersection, or their difference. */
   async setCombine(operation: SetOperation, ...keys: Text[]): Promise<Buffer[]> {
     const request = { database: this.of('').database, keys: keys.map(encoded), operation: OPERATIONS[operation] };
     return (await this.read<SetCombineResponse__Output>((kv, ...rest) => kv.setCombine(request, ...rest))).members;
   }
 
-  /** Store at a key what setCombine returns; return how many members that are. */
+  /** Store at a key what setCombine returns; return its number of members. */
   async setStore(destination: Text, operation: SetOperation, ...keys: Text[]): Promise<number> {
     const { database, key } = this.of(destination);
     const request = {
@@ -330,7 +340,7 @@ export abstract class Collections {
     return Number(response.count);
   }
 
-  /** Give members their scores in one step; return how many are new or have another score. */
+  /** Set the scores of members atomically; return how many were added or changed. */
   async sortedSetAdd(key: Text, scores: Pairs<number>, condition: ScoreCondition = 'always'): Promise<number> {
     const request = {
       ...this.of(key),
@@ -342,14 +352,14 @@ export abstract class Collections {
     return Number(response.changed);
   }
 
-  /** Add to the score of a member, 0 without one; return the sum. */
+  /** Add to the score of a member, which is 0 if missing; return the sum. */
   async sortedSetIncrement(key: Text, member: Argument, delta = 1): Promise<number> {
     const request = { ...this.of(key), member: encoded(member), delta, requestId: this.newId() };
     const call: Unary<SortedSetIncrementResponse__Output> = (kv, ...rest) => kv.sortedSetIncrement(request, ...rest);
     return (await this.write(call)).score;
   }
 
-  /** Remove some members, or those in a range; return how many there were. */
+  /** Remove some members, or those in a range; return how many were removed. */
   async sortedSetRemove(key: Text, which: readonly Argument[] | Range): Promise<number> {
     const chosen = Array.isArray(which) ? { members: which.map(encoded) } : rangeOf(which as Range);
     const request = { ...this.of(key), ...chosen, requestId: this.newId() };
@@ -357,14 +367,17 @@ export abstract class Collections {
     return Number((await this.write(call)).removed);
   }
 
-  /** Return the score of each member, null without one. */
+  /** Return the score of each member, or null if there is none. */
   async sortedSetScore(key: Text, ...members: Argument[]): Promise<(number | null)[]> {
     const request = { ...this.of(key), members: members.map(encoded) };
     const call: Unary<SortedSetScoreResponse__Output> = (kv, ...rest) => kv.sortedSetScore(request, ...rest);
     return (await this.read(call)).lookups.map((lookup) => lookup.score ?? null);
   }
 
-  /** Return at which place a member stands, from 0 and the lowest score (the highest with reverse), null if it does not. */
+  /**
+   * Return the rank of a member, counted from 0 at the lowest score (the highest with reverse), or null if it is
+   * missing.
+   */
   async sortedSetRank(key: Text, member: Argument, options: { reverse?: boolean } = {}): Promise<number | null> {
     const request = { ...this.of(key), member: encoded(member), reverse: options.reverse ?? false };
     const call: Unary<SortedSetRankResponse__Output> = (kv, ...rest) => kv.sortedSetRank(request, ...rest);

@@ -33,7 +33,7 @@ export interface Call {
   runsOnce: boolean | 'read';
   /** How many ms the server may wait before it answers. */
   waits?: number | undefined;
-  /** Ends the call. What it would write may be written nevertheless. */
+  /** Ends the call. Its write may still be applied. */
   signal?: AbortSignal | undefined;
   limits?: Limits | undefined;
 }
@@ -70,7 +70,7 @@ export class Connections {
     else if (password) this.metadata.set('authorization', `Bearer ${password}`);
   }
 
-  /** End the leases and watches that are open, and close all connections. */
+  /** End all open leases and watches, and close all connections. */
   async close(): Promise<void> {
     if (this.opened.size > 0) await Promise.allSettled([...this.opened].map((one) => one.close()));
     this.#isClosed = true;
@@ -83,12 +83,12 @@ export class Connections {
     return new Attempts(limits, Date.now(), onlyReads, waits);
   }
 
-  /** Return whom to ask who leads, in order. */
+  /** Return the nodes to ask for the leader, in order. */
   candidates(): string[] {
     return this.#routes.candidates(Date.now());
   }
 
-  /** Return how the cluster stands, as one of its nodes sees it. */
+  /** Return the status of the cluster, as one of its nodes sees it. */
   async status(): Promise<StatusResponse__Output> {
     const attempts = this.attempts(true);
     for (;;) {
@@ -145,14 +145,14 @@ export class Connections {
     });
   }
 
-  /** Wait until the next attempt; throw what to tell if there is none. */
+  /** Wait until the next attempt; throw the error to report if there is none. */
   async pause(attempts: Attempts, address: string, failure: unknown, runsOnce: boolean): Promise<void> {
     if (!(failure instanceof RedanError)) throw failure;
     if (isNodeAtFault(failure)) this.#routes.failed(address, Date.now());
     await sleep(attempts.pauseAfter(failure, Date.now(), runsOnce));
   }
 
-  /** Return whom to ask: the leader, as far as anybody who answers knows it. */
+  /** Return the node to ask: the leader, as far as anybody who answers knows it. */
   async find(attempts: Attempts): Promise<string> {
     if (this.#routes.target) return this.#routes.target;
     const candidates = this.#routes.candidates(Date.now());
@@ -173,7 +173,7 @@ export class Connections {
     return candidates[0] as string;
   }
 
-  /** Return how the cluster stands, as one node sees it. */
+  /** Return the status of the cluster, as one node sees it. */
   askStatus(address: string, limit: number): Promise<StatusResponse__Output> {
     const { cluster } = this.#node(address);
     return this.#once(limit, (options, callback) => cluster.status({}, this.metadata, options, callback));

@@ -16,9 +16,9 @@ const NEVER_SENT = /^No connection established|Waiting for LB pick$/;
 export class RedanError extends Error {
   /** Name of the canonical status code, such as ABORTED. */
   readonly code: string;
-  /** Why, such as WRONG_TYPE; empty if no node said so. */
+  /** The reason, such as WRONG_TYPE; empty if the error is not from a node. */
   readonly reason: string;
-  /** What else the node said, such as `prefix`, the first word of the error that a Redis client would see. */
+  /** Further details from the node, such as `prefix`, the first word of the error that a Redis client would see. */
   readonly metadata: Readonly<Record<string, string>>;
 
   constructor(text: string, code = 'UNKNOWN', reason = '', metadata: Record<string, string> = {}) {
@@ -30,25 +30,25 @@ export class RedanError extends Error {
   }
 }
 
-/** The request is wrong: the same one fails again. */
+/** The request is invalid, so a retry fails too. */
 export class RequestError extends RedanError {}
 
 /** The password is wrong or missing. */
 export class AuthenticationError extends RequestError {}
 
-/** The changes that a watch asks for are not kept any more: read the keys anew, and watch them from then on. */
+/** The changes that a watch asks for are not kept any more: read the keys again, and start a new watch. */
 export class CompactedError extends RequestError {}
 
 /** A lease has ended: its keys are gone, and others may hold its locks. */
 export class LeaseLostError extends RequestError {}
 
-/** Nothing was done and nothing will happen later. */
+/** The request was not applied, and never will be. */
 export class NotAppliedError extends RedanError {}
 
-/** Another one holds the lock, and did so for as long as the caller would wait. */
+/** Another lease held the lock for the whole wait. */
 export class LockHeldError extends NotAppliedError {}
 
-/** A write may or may not be applied, or may still be. */
+/** A write may have been applied, or may still be applied later. */
 export class OutcomeUnknownError extends RedanError {}
 
 type ErrorClass = new (text: string, code: string, reason: string, metadata: Record<string, string>) => RedanError;

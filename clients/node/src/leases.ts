@@ -20,21 +20,21 @@ import { duration, milliseconds, newId } from './values.js';
 const LONGEST_WAIT = 86_400_000;
 
 export interface LockOptions {
-  /** How long the lock is kept for a program that has gone, in ms; 10,000 by default. */
+  /** How long the lock outlives a program that has died, in ms; 10,000 by default. */
   ttl?: number;
-  /** How long to wait for it, in ms; as long as it takes by default. */
+  /** How long to wait for it, in ms; indefinitely by default. */
   wait?: number;
   /** Ends the wait. */
   signal?: AbortSignal;
-  /** What is to hold it; by default a lease of its own, with `ttl`. */
+  /** The lease that is to hold it; by default a lease of its own, with `ttl`. */
   lease?: Lease;
 }
 
-/** A deadline that keys and locks share, put off until it is closed; made by `client.lease`. */
+/** A TTL that keys and locks share, renewed until it is closed; created by `client.lease`. */
 export class Lease implements AsyncDisposable {
-  /** Its number, for `set` and others. */
+  /** Its id, for `set` and other writes. */
   readonly id: bigint;
-  /** How long it lives when it is not kept alive any more, in ms. */
+  /** Its TTL in ms, counted from the last renewal. */
   readonly ttl: number;
   readonly #connections: Connections;
   /** Several attempts, also at a node that hangs, before the lease ends. */
@@ -136,12 +136,12 @@ export class Lease implements AsyncDisposable {
   }
 }
 
-/** A lock that is held by a lease; made by `client.lock`. */
+/** A lock that is held by a lease; created by `client.lock`. */
 export class Lock implements AsyncDisposable {
-  /** What holds it; kept alive until the lock is released. */
+  /** The lease that holds it, which is renewed until the lock is released. */
   readonly lease: Lease;
   readonly name: Buffer;
-  /** Greater than that of every holder before. */
+  /** The fencing token, greater than that of every earlier holder. */
   readonly token: bigint;
   readonly #connections: Connections;
   readonly #isShared: boolean;
@@ -187,12 +187,12 @@ export class Lock implements AsyncDisposable {
     return this.lease.signal;
   }
 
-  /** Whether the lock is lost: another one may hold it. */
+  /** Whether the lock is lost: another program may hold it. */
   get isLost(): boolean {
     return this.lease.isLost;
   }
 
-  /** Let go of the lock; throw LeaseLostError if it was lost before. */
+  /** Release the lock; throw LeaseLostError if it was lost before. */
   async release(): Promise<void> {
     if (!this.#isShared) return this.lease.close();
     await unlock(this.#connections, this.name, this.lease);

@@ -63,7 +63,7 @@ export class Commands {
     return this.#add(words, (reply) => reply !== null);
   }
 
-  /** Remove keys; the result is how many there were. */
+  /** Remove keys; the result is how many were removed. */
   delete(...keys: Text[]): this {
     return this.#add(['DEL', ...keys], (reply) => Number(reply));
   }
@@ -93,7 +93,7 @@ export interface Scope {
   readMode?: ReadMode;
 }
 
-/** Commands that are sent together; made by `client.pipeline`. */
+/** Commands that are sent together; created by `client.pipeline`. */
 export class Pipeline extends Commands {
   readonly #connections: Connections;
   readonly #scope: Scope;
@@ -151,7 +151,7 @@ class Batches {
     this.waiting = queued.map((_, position) => position);
   }
 
-  /** Tell whether all that has no result may be sent again. */
+  /** Return whether all that has no result may be sent again. */
   runsOnce(): boolean {
     return this.waiting.every((position) => this.#at(position).runsOnce);
   }

@@ -25,15 +25,15 @@ const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT', 'SCRIPT_FAILED_AFTER
  * came to the same. Any other refusal may precede the look at the request id, and tells nothing of the first attempt. */
 const FIRST_ANSWER = new Set(['WRONG_TYPE', 'KEY_EXISTS', 'LEASE_NOT_FOUND', 'LEASE_FULL', 'RANGE_TOO_LONG']);
 
-/** How long and how often, in milliseconds. */
+/** Timeouts and backoff, in milliseconds. */
 export interface Limits {
-  /** For a call, with all of its attempts. */
+  /** For a call, including its retries. */
   timeout: number;
-  /** For one attempt: a node that hangs is left after that, and after a third of it when asked who leads. */
+  /** For one attempt: the client then tries another node. Asking for the leader gets a third of that. */
   attemptTimeout: number;
-  /** At most, before the second attempt; an election takes some hundreds. */
+  /** The longest backoff before the first retry. */
   firstPause: number;
-  /** At most, before any attempt. */
+  /** The longest backoff before any retry. */
   longestPause: number;
 }
 
@@ -44,14 +44,18 @@ export function isSafe(error: RedanError, runsOnce: boolean): boolean {
   return error.reason !== '' || LOST_CALL.has(error.code);
 }
 
-/** Return what to tell of a request that failed, after an attempt whose outcome is unknown, if there was one. */
+/**
+ * Return the error to report for a request that failed, after an attempt whose outcome is unknown, if there was one.
+ */
 export function afterUnknown(unknown: OutcomeUnknownError | undefined, error: RedanError): RedanError {
   if (unknown === undefined || error instanceof OutcomeUnknownError || FIRST_ANSWER.has(error.reason)) return error;
   const text = `${unknown.message}; it was repeated, and failed: ${error.reason || error.code}: ${error.message}`;
   return new OutcomeUnknownError(text, unknown.code, unknown.reason, unknown.metadata);
 }
 
-/** Return what to tell of a request that only reads and failed: nothing was done, whatever became of the call. */
+/**
+ * Return the error to report for a request that only reads and failed: nothing was done, whatever became of the call.
+ */
 export function ofRead(error: RedanError): RedanError {
   if (!(error instanceof OutcomeUnknownError)) return error;
   return new NotAppliedError(error.message, error.code, error.reason, error.metadata);
@@ -89,7 +93,10 @@ export class Attempts {
     return Math.min(this.#limits.attemptTimeout / 3, this.limit(now));
   }
 
-  /** Return the pause before the next attempt: random, up to a bound that doubles. If there is none, throw what to tell. */
+  /**
+   * Return the pause before the next attempt: random, up to a bound that doubles. If there is none, throw the error to
+   * report.
+   */
   pauseAfter(error: RedanError, now: number, runsOnce: boolean): number {
     const last = afterUnknown(this.#unknown, error);
     const told = this.#onlyReads ? ofRead(last) : last;

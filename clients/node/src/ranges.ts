@@ -2,7 +2,7 @@
 
 import { encoded, type Text } from './values.js';
 
-/** All keys that begin so, or those from `start` to before `end`; a bound that is left out is none. */
+/** All keys that begin so, or those from `start` up to `end`, exclusive; a bound that is left out is none. */
 export type Keys = { prefix: Text } | { start?: Text; end?: Text };
 
 /** Return the field of a request that says which keys are meant; nothing if none are given. */

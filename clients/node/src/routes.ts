@@ -23,7 +23,7 @@ export class Routes {
   readonly #given: string[];
   #members: string[] = [];
   readonly #avoided = new Map<string, number>();
-  /** Whom to ask; empty if it has to be found out first. */
+  /** The node to ask; empty if it has to be found out first. */
   target = '';
   #term = 0n;
 
@@ -33,7 +33,7 @@ export class Routes {
     if (this.#given.length === 0) throw new RangeError('at least one address is needed');
   }
 
-  /** Return whom to ask who leads, in order: those that failed of late come last, the latest at the end. */
+  /** Return the nodes to ask for the leader, with those that failed recently last. */
   candidates(now: number): string[] {
     const until = (address: string): number => {
       const end = this.#avoided.get(address) ?? 0;
@@ -48,7 +48,7 @@ export class Routes {
     if (this.target === address) this.target = '';
   }
 
-  /** Note what the node at an address said of the cluster; return whom to ask. */
+  /** Note what the node at an address said of the cluster; return the node to ask. */
   learned(address: string, said: StatusResponse__Output, now: number): string {
     this.#members = said.members.map((member) => member.grpcAddress).filter((at) => at !== '');
     const term = BigInt(said.term);

@@ -8,11 +8,11 @@ import type { TxnResponse__Output } from './generated/redan/kv/v1/TxnResponse.js
 import { Commands } from './pipeline.js';
 import { type Argument, encoded, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
-/** How the string at a key must compare with another one, in the order of bytes. */
+/** How the string at a key must compare with another one, in byte order. */
 export type Comparison = 'equal' | 'notEqual' | 'greater' | 'less';
 
 export interface TransactionResult {
-  /** Whether all was as expected, so that the commands of `success` ran, and not those of `failure`. */
+  /** Whether all conditions held, so that the commands of `success` ran, and not those of `failure`. */
   succeeded: boolean;
   /** One for each command that ran, in order. */
   results: Reply[];
@@ -26,9 +26,9 @@ const COMPARISONS = {
 } as const;
 
 export class Transaction {
-  /** Commands to run if all is as expected; each method adds one. */
+  /** Commands to run if all conditions hold; each method adds one. */
   readonly success = new Commands(false);
-  /** Commands to run if anything is not. */
+  /** Commands to run if any condition fails. */
   readonly failure = new Commands(false);
   /** @internal */
   readonly send: <Response extends Answer>(call: Unary<Response>, isRead: boolean) => Promise<Response>;
@@ -42,13 +42,13 @@ export class Transaction {
     this.send = send;
   }
 
-  /** Expect that the string at a key is this one, another one or none, or comes later or earlier in order. */
+  /** Expect that the string at a key equals this one, differs or is missing, or is greater or less. */
   expectValue(key: Text, value: Argument, comparison: Comparison = 'equal'): this {
     this.#compare.push({ key: encoded(key), value: encoded(value), result: COMPARISONS[comparison] });
     return this;
   }
 
-  /** Expect that a key exists, of whatever type, or that it does not. */
+  /** Expect that a key exists, of any type, or that it does not. */
   expectExists(key: Text, exists = true): this {
     this.#compare.push({ key: encoded(key), exists });
     return this;
@@ -60,14 +60,16 @@ export class Transaction {
     return this;
   }
 
-  /** Expect that a lock is held with this token: who writes still holds it. */
+  /** Expect that a lock is still held with this fencing token. */
   expectLock(name: Text, token: bigint): this {
     this.#compare.push({ key: encoded(name), lockToken: String(token) });
     return this;
   }
 
-  /** Run it. Throws the first error of a command, unless throwErrors is false: then errors are among the results. The other
-   * commands have run nevertheless. */
+  /**
+   * Run it. Throws the first error of a command, unless throwErrors is false: then errors are among the results. The
+   * other commands have still run.
+   */
   async execute(options: { throwErrors?: boolean } = {}): Promise<TransactionResult> {
     const { success, failure } = { success: this.success.queued, failure: this.failure.queued };
     const request = {

@@ -32,7 +32,7 @@ const DATA_COMMANDS = new Set(
   ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE`.split(/\s+/),
 );
 
-/** Tell whether sending a command twice, with its request id, is the same as once. */
+/** Return whether sending a command twice, with its request id, is the same as once. */
 export function isDataCommand(words: readonly Buffer[]): boolean {
   return words[0] !== undefined && DATA_COMMANDS.has(words[0].toString('latin1').toUpperCase());
 }
@@ -48,7 +48,7 @@ const READ_COMMANDS = new Set(
   ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION`.split(/\s+/),
 );
 
-/** Tell whether a command changes nothing. */
+/** Return whether a command changes nothing. */
 export function onlyReads(words: readonly Buffer[]): boolean {
   return words[0] !== undefined && READ_COMMANDS.has(words[0].toString('latin1').toUpperCase());
 }

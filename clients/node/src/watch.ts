@@ -15,12 +15,12 @@ import { encoded, type Text } from './values.js';
 export interface Position {
   /** Index of an entry of the log. */
   index: bigint;
-  /** So many changes of this entry come before. */
+  /** The number of earlier changes in this entry. */
   place: number;
 }
 
 export interface WatchOptions {
-  /** Whether to tell what keys held before. */
+  /** Whether to report the previous values. */
   withPrevious?: boolean;
   /** Where to begin, such as the `position` of another watch; now by default. */
   position?: Position;
@@ -29,8 +29,10 @@ export interface WatchOptions {
 }
 
 export interface Change {
-  /** `stored`: the key is there, new or changed. `removed`: it is gone. `flushed`: all keys of the database are gone.
-   * `swapped`: the database has the keys of another one, which have to be read anew. */
+  /**
+   * `stored`: the key was created or changed. `removed`: it is gone. `flushed`: all keys of the database are gone.
+   * `swapped`: the database has the keys of another one, which have to be read again.
+   */
   kind: 'stored' | 'removed' | 'flushed' | 'swapped';
   /** What was done, by the names of Redis's keyspace events, such as `set`, `hset`, `del` or `expired`. */
   event: string;
@@ -92,12 +94,12 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     signal?.addEventListener('abort', () => void this.close(), { once: true });
   }
 
-  /** Behind the last change that was told: another watch goes on there, also in another process. */
+  /** The position after the last reported change. Another watch can resume there, also in another process. */
   get position(): Position | undefined {
     return this.#changes[0]?.position ?? this.#start;
   }
 
-  /** Wait until it watches. Whoever reads keys then, and applies the changes to them, has them as they are. */
+  /** Wait until the watch has started. To keep a copy, read the keys after that and apply the changes. */
   ready(): Promise<void> {
     this.#begun ??= this.#receive().catch((error: unknown) => {
       this.#begun = undefined;
@@ -181,7 +183,7 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     }
   }
 
-  /** Return whom to ask: the leader, but if changes are missing there, each other one once. */
+  /** Return the node to ask: the leader, but if changes are missing there, each other one once. */
   async #choose(attempts: Attempts): Promise<string> {
     const owner = this.#owners.shift();
     if (owner !== undefined) return owner;

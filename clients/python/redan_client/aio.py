@@ -41,7 +41,7 @@ DEFAULT_SETTINGS: Final = Settings()
 
 
 class AsyncClient(AsyncCollections):
-    """Reads and writes keys of a cluster; made without a connection, inside of a running event loop."""
+    """Reads and writes keys of a cluster. Create it in a running event loop; it connects on the first call."""
 
     def __init__(
         self,
@@ -54,10 +54,11 @@ class AsyncClient(AsyncCollections):
         request_ids: bool = True,
         settings: Settings = DEFAULT_SETTINGS,
     ) -> None:
-        """Take the addresses of some nodes, host:port; ValueError for what is none, or for a password not in ASCII.
+        """Take the addresses of some nodes, host:port; raise ValueError for an invalid address, or a password that is
+        not ASCII.
 
-        Without a user the password is that of the default user. With tls every connection uses TLS.
-        Without request_ids no write is repeated whose outcome is unknown: it raises OutcomeUnknownError.
+        Without a user the password is that of the default user. With tls every connection uses TLS. Without
+        request_ids, a write with an unknown outcome is not retried, and raises OutcomeUnknownError.
         """
         self._routes = Routes(addresses)
         self._requests = Requests(database, request_ids=request_ids)
@@ -77,7 +78,7 @@ class AsyncClient(AsyncCollections):
         await self.close()
 
     async def close(self) -> None:
-        """End the leases and watches that are open, and close all connections."""
+        """End all open leases and watches, and close all connections."""
         for opened in list(self._opened):
             with suppress(RedanError):
                 await opened.close()
@@ -86,15 +87,15 @@ class AsyncClient(AsyncCollections):
             await channel.close()
 
     async def get(self, key: Text, *, read_mode: ReadMode | None = None) -> bytes | None:
-        """Return the string at a key, None without one."""
+        """Return the string at a key, or None if there is none."""
         return await self._run(self._requests.get(key).reading(read_mode))
 
     async def get_versioned(self, key: Text, *, read_mode: ReadMode | None = None) -> Versioned:
-        """Return a key of any type together with its version, which a transaction can expect."""
+        """Return a key of any type together with its version, which a transaction can compare."""
         return await self._run(self._requests.get_versioned(key).reading(read_mode))
 
     async def version(self, key: Text, *, read_mode: ReadMode | None = None) -> int:
-        """Return the version of a key of any type, 0 if it does not exist. Every change makes it greater."""
+        """Return the version of a key of any type, 0 if it does not exist. Every change increases it."""
         return await self._run(self._requests.version(key).reading(read_mode))
 
     async def set(
@@ -108,7 +109,7 @@ class AsyncClient(AsyncCollections):
         lease_id: int | None = None,
         condition: SetCondition = "always",
     ) -> bool:
-        """Store a string, for ttl seconds, until expire_at or as long as a lease; return whether it was stored."""
+        """Store a string, optionally with a TTL, an expiry time or a lease; return whether it was stored."""
         expires = expiry(ttl, expire_at, keep_ttl, lease_id)
         return await self._run(self._requests.set(key, value, condition, expires))
 
@@ -122,7 +123,7 @@ class AsyncClient(AsyncCollections):
         keep_ttl: bool = False,
         lease_id: int | None = None,
     ) -> bytes | None:
-        """Store a string and return the one that was there before."""
+        """Store a string and return the previous value."""
         return await self._run(self._requests.swap(key, value, expiry(ttl, expire_at, keep_ttl, lease_id)))
 
     async def compare_and_swap(
@@ -136,7 +137,7 @@ class AsyncClient(AsyncCollections):
         keep_ttl: bool = False,
         lease_id: int | None = None,
     ) -> Swap:
-        """Store a string if the expected one is there, in one step; the result is true if it was.
+        """Store a string atomically if the key has the expected value; the result is true if it had.
 
         With expected None the key must not exist; with value None it is removed.
         """
@@ -144,7 +145,7 @@ class AsyncClient(AsyncCollections):
         return await self._run(self._requests.compare_and_swap(key, expected, value, expires))
 
     async def delete(self, *keys: Text) -> int:
-        """Remove keys in one step; return how many there were."""
+        """Remove keys atomically; return how many were removed."""
         return await self._run(self._requests.delete(keys))
 
     async def exists(self, *keys: Text, read_mode: ReadMode | None = None) -> int:
@@ -152,7 +153,7 @@ class AsyncClient(AsyncCollections):
         return await self._run(self._requests.exists(keys).reading(read_mode))
 
     async def increment(self, key: Text, delta: int = 1) -> int:
-        """Add to the integer at a key, 0 without one; return the sum."""
+        """Add to the integer at a key, which is 0 if missing; return the sum."""
         return await self._run(self._requests.increment(key, delta))
 
     async def expire(
@@ -163,33 +164,33 @@ class AsyncClient(AsyncCollections):
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> bool:
-        """Let a key expire after ttl seconds or at a time; return whether it will."""
+        """Set a key's TTL in seconds, or its expiry time; return whether it was set."""
         if (ttl is None) == (at is None):
             raise ValueError("either ttl or at is needed")
         return await self._run(self._requests.expire(key, ttl, at, condition))
 
     async def persist(self, key: Text) -> bool:
-        """Take the deadline of a key away; return whether there was one."""
+        """Remove the expiry time of a key; return whether there was one."""
         return await self._run(self._requests.expire(key, None, None, "always"))
 
     async def ttl(self, key: Text, *, read_mode: ReadMode | None = None) -> float | None:
-        """Return how many seconds a key still lives: NEVER (infinite) without a deadline, None without the key."""
+        """Return a key's TTL in seconds: NEVER (infinite) if it has none, and None if the key does not exist."""
         return await self._run(self._requests.ttl(key).reading(read_mode))
 
     async def get_many(self, *keys: Text, read_mode: ReadMode | None = None) -> list[bytes | None]:
-        """Return the strings at several keys, read in one step."""
+        """Return the strings at several keys, read atomically."""
         return await self._run(self._requests.get_many(keys).reading(read_mode))
 
     async def set_many(self, entries: Mapping[Any, Argument], *, if_all_absent: bool = False) -> bool:
-        """Store several strings in one step; return whether they were stored."""
+        """Store several strings atomically; return whether they were stored."""
         return await self._run(self._requests.set_many(entries, if_all_absent))
 
     async def scan(
         self, match: Text = "", *, with_values: bool = False, page_size: int = 0, read_mode: ReadMode | None = None
     ) -> AsyncIterator[Entry]:
-        """Yield the keys that match a pattern of Redis's glob style, all of them by default.
+        """Yield the keys that match a Redis glob pattern, all of them by default.
 
-        A key that is there from the beginning to the end is yielded at least once.
+        A key that exists throughout the iteration is yielded at least once.
         """
         token = ""
         while True:
@@ -205,7 +206,7 @@ class AsyncClient(AsyncCollections):
     ) -> AsyncIterator[Entry]:
         """Yield what `scan` yields, from one stream instead of a call for each page.
 
-        A stream that breaks goes on at any node behind its last response.
+        A broken stream resumes on any node after its last response.
         """
         return streamed(self, self._requests.scan_stream(match, with_values, page_size, read_mode))
 
@@ -221,9 +222,9 @@ class AsyncClient(AsyncCollections):
         page_size: int = 0,
         read_mode: ReadMode | None = None,
     ) -> AsyncIterator[RangeEntry]:
-        """Yield keys in the order of their bytes: all, those with a prefix, or those from start to before end.
+        """Yield keys in byte order: all, those with a prefix, or those from start up to end, exclusive.
 
-        limit is how many at most, 0 for all. A key that is there from the beginning to the end is yielded exactly once.
+        limit is the maximum number, or 0 for all. A key that exists throughout the iteration is yielded exactly once.
         """
         keys, token, left = keys_between(prefix, start, end), "", limit
         size = min(page_size or limit, limit or page_size, PAGE_KEYS_MAX)
@@ -241,9 +242,10 @@ class AsyncClient(AsyncCollections):
     async def delete_range(
         self, *, prefix: Text | None = None, start: Text | None = None, end: Text | None = None, limit: int = 0
     ) -> int:
-        """Remove the keys with a prefix, or from start to before end, in one step; return how many there were.
+        """Remove the keys with a prefix, or from start up to end, exclusive, atomically; return how many were removed.
 
-        limit is how many at most, the first ones; 0 for all, which may be 100,000. Prefix "" means all keys.
+        limit removes only that many, from the start. With 0, a range may have up to 100,000 keys. Prefix "" means all
+        keys.
         """
         keys = keys_between(prefix, start, end)
         if not keys:
@@ -255,11 +257,11 @@ class AsyncClient(AsyncCollections):
         return await self._run(self._requests.execute(args).reading(read_mode))
 
     def pipeline(self, *, read_mode: ReadMode | None = None) -> AsyncPipeline:
-        """Return an empty pipeline: commands that are sent together, by far the fastest way in."""
+        """Return an empty pipeline: commands that are sent together, which is by far the fastest way to send many."""
         return AsyncPipeline(self, read_mode)
 
     def transaction(self) -> AsyncTransaction:
-        """Return an empty transaction: commands that run as a whole, depending on what keys hold."""
+        """Return an empty transaction: commands that run atomically, depending on conditions on keys."""
         return AsyncTransaction(self)
 
     def watch(
@@ -272,11 +274,12 @@ class AsyncClient(AsyncCollections):
         with_previous: bool = False,
         position: Position | None = None,
     ) -> AsyncWatch:
-        """Return an iterator of the changes of a key, of all with a prefix, or of those from start to before end.
+        """Return an iterator of the changes of a key, of all with a prefix, or of those from start up to end,
+        exclusive.
 
-        It tells those from now on, or from a position on; with_previous also what the keys held before. When its node
-        fails it goes on at another one, with no change missing and none twice. Raises CompactedError for changes that
-        no node keeps any more. A with statement begins it before the first change is asked for, and closes it.
+        It starts now, or at a position. with_previous adds the previous values. If its node fails, it resumes on
+        another one, without missing or repeating a change. Raises CompactedError for changes that no node keeps any
+        more. A with statement starts it at once, and closes it at the end.
         """
         keys = keys_between(prefix, start, end)
         if (key is not None) == bool(keys):
@@ -286,18 +289,18 @@ class AsyncClient(AsyncCollections):
         return AsyncWatch(self, self._requests.watch(keys, with_previous, position))
 
     def lease(self, ttl: float) -> AsyncLease:
-        """Return a lease for a with statement: a deadline for keys and locks, put off until the statement ends.
+        """Return a lease for a with statement: a TTL for keys and locks, renewed until the statement ends.
 
-        Should this program end or be cut off, what is attached to it is gone after ttl seconds (1 to 30 days).
+        If this program ends or loses its connection, its keys and locks expire after ttl seconds (1 to 30 days).
         """
         return AsyncLease(self, ttl)
 
     async def get_lease(self, lease_id: int, *, read_mode: ReadMode | None = None) -> LeaseInfo:
-        """Return how a lease stands. Raise LeaseLostError if it has ended."""
+        """Return the state of a lease. Raise LeaseLostError if it has ended."""
         return await self._run(self._requests.get_lease(lease_id).reading(read_mode))
 
     async def list_leases(self, *, read_mode: ReadMode | None = None) -> AsyncIterator[int]:
-        """Yield the numbers of all leases, in the order in which they were made."""
+        """Yield the ids of all leases, in the order of their creation."""
         token = ""
         while True:
             entries, token = await self._run(self._requests.list_leases(token).reading(read_mode))
@@ -314,12 +317,12 @@ class AsyncClient(AsyncCollections):
         wait: float | None = None,
         lease: AsyncLease | None = None,
     ) -> AsyncLock:
-        """Return a lock for a with statement, which one program at a time holds.
+        """Return a lock for a with statement, which only one program can hold at a time.
 
-        It waits as long as it takes, or at most wait seconds: then it raises LockHeldError. Should this program end or
-        be cut off, the next one gets it after ttl seconds. Its token is greater than that of every holder before: what
-        the lock protects can refuse who comes with a smaller one; `transaction().expect_lock` does. With a lease of
-        yours, ttl is that of the lease.
+        It waits indefinitely, or at most wait seconds: then it raises LockHeldError. If this program ends or loses its
+        connection, the lock is released after ttl seconds. Its fencing token is greater than that of every earlier
+        holder, so a resource can reject a smaller one, as `transaction().expect_lock` does. With a lease of yours, ttl
+        is that of the lease.
         """
         return AsyncLock(self, name, ttl, wait, lease)
 
@@ -328,7 +331,7 @@ class AsyncClient(AsyncCollections):
         return await self._run(self._requests.get_lock(name).reading(read_mode))
 
     async def status(self) -> cluster_pb2.StatusResponse:
-        """Return how the cluster stands, as one of its nodes sees it."""
+        """Return the status of the cluster, as one of its nodes sees it."""
         attempts = self._attempts(only_reads=True)
         while True:
             for address in self._routes.candidates(monotonic()):
@@ -365,7 +368,7 @@ class AsyncClient(AsyncCollections):
         await asyncio.sleep(attempts.pause_after(error, monotonic(), runs_once=runs_once))
 
     async def _find(self, attempts: Attempts) -> str:
-        """Return whom to ask: the leader, as far as anybody who answers knows it."""
+        """Return the node to ask: the leader, as far as anybody who answers knows it."""
         if target := self._routes.target():
             return target
         candidates = self._routes.candidates(monotonic())

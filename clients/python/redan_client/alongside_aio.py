@@ -22,7 +22,7 @@ class Moment:
         self._event.set()
 
     async def wait(self, seconds: float) -> bool:
-        """Wait for it at most so long; return whether it has happened."""
+        """Wait for it at most the given time; return whether it has happened."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._event.wait()

@@ -89,7 +89,7 @@ class Commands:
         return self._add(words, lambda reply: reply is not None)
 
     def delete(self, *keys: Text) -> Self:
-        """Remove keys; the result is how many there were."""
+        """Remove keys; the result is how many were removed."""
         return self._add([b"DEL", *map(encoded, keys)])
 
     def exists(self, *keys: Text) -> Self:
@@ -108,7 +108,7 @@ class Commands:
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> Self:
-        """Give a key a deadline; the result is whether it has it."""
+        """Set the TTL of a key; the result is whether it was set."""
         if (ttl is None) == (at is None):
             raise ValueError("either ttl or at is needed")
         name, number = (
@@ -117,11 +117,11 @@ class Commands:
         return self._add([name, encoded(key), encoded(number), *_EXPIRE_WORDS[condition]], bool)
 
     def persist(self, key: Text) -> Self:
-        """Take a deadline away; the result is whether there was one."""
+        """Remove an expiry time; the result is whether there was one."""
         return self._add([b"PERSIST", encoded(key)], bool)
 
     def ttl(self, key: Text) -> Self:
-        """Tell how long a key lives: seconds, NEVER (infinite), or None without a key."""
+        """Read the TTL of a key; the result is seconds, NEVER (infinite), or None if the key does not exist."""
         return self._add([b"PTTL", encoded(key)], lambda reply: {-2: None, -1: NEVER}.get(reply, reply / 1000))
 
     def get_many(self, *keys: Text) -> Self:
@@ -144,7 +144,7 @@ class Commands:
         return self
 
     def take(self, read_mode: ReadMode | None = None) -> Batches:
-        """Return what was added, for sending, and begin anew."""
+        """Return what was added, for sending, and start empty again."""
         queued, self._queued = self._queued, []
         return Batches(queued, self._requests.database, read_mode)
 

@@ -23,8 +23,9 @@ Text: TypeAlias = bytes | str
 Argument: TypeAlias = bytes | str | int | float
 """An argument of a command; numbers are sent as decimal text."""
 ReadMode: TypeAlias = Literal["linearizable", "stale"]
-"""How fresh the answer to a read is. linearizable: it reflects every write that was answered before. stale: it reflects
-what the node that is asked has so far, at once and also while there is no leader."""
+"""The consistency of a read. linearizable: it reflects every write that was acknowledged before. stale: it reflects the
+local state of the node, which may be out of date, at once and also while there is no leader.
+"""
 T = TypeVar("T")
 
 READ_MODES: Final[dict[ReadMode | None, kv_pb2.ReadMode]] = {

@@ -151,7 +151,7 @@ class CollectionRequests(RequestIds):
         return self._write("SetCombine", request, lambda response: int(response.count))
 
     def sorted_set_add(self, key: Text, scores: Mapping[Any, float], condition: ScoreCondition) -> Call[int]:
-        """Give members their scores."""
+        """Set the scores of members."""
         entries = [kv_pb2.ScoredMember(member=encoded(member), score=score) for member, score in scores.items()]
         request = kv_pb2.SortedSetAddRequest(key=encoded(key), entries=entries, condition=_SCORE_CONDITIONS[condition])
         return self._write("SortedSetAdd", request, lambda response: int(response.changed))

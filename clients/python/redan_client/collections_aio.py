@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class AsyncCollections:
-    """What a client does with collections. One that loses its last element is gone."""
+    """The client's methods for collections. A collection is deleted with its last element."""
 
     _requests: Requests
 
@@ -27,27 +27,27 @@ class AsyncCollections:
     async def _run(self, call: Call[T]) -> T: ...
 
     async def hash_set(self, key: Text, fields: Mapping[Any, Argument], *, if_absent: bool = False) -> int:
-        """Set fields of a hash in one step; return how many are new. With if_absent there must be one."""
+        """Set fields of a hash atomically; return how many are new. With if_absent, pass exactly one field."""
         return await self._run(self._requests.hash_set(key, fields, if_absent))
 
     async def hash_get(self, key: Text, field: Text, *, read_mode: ReadMode | None = None) -> bytes | None:
-        """Return the value of a field, None without one."""
+        """Return the value of a field, or None if there is none."""
         return (await self._run(self._requests.hash_get(key, (field,)).reading(read_mode)))[0]
 
     async def hash_get_many(self, key: Text, *fields: Text, read_mode: ReadMode | None = None) -> list[bytes | None]:
-        """Return the values of several fields, read in one step."""
+        """Return the values of several fields, read atomically."""
         return await self._run(self._requests.hash_get(key, fields).reading(read_mode))
 
     async def hash_get_all(self, key: Text, *, read_mode: ReadMode | None = None) -> dict[bytes, bytes]:
-        """Return all fields of a hash, read in one step."""
+        """Return all fields of a hash, read atomically."""
         return await self._run(self._requests.hash_get_all(key).reading(read_mode))
 
     async def hash_delete(self, key: Text, *fields: Text) -> int:
-        """Remove fields in one step; return how many there were."""
+        """Remove fields atomically; return how many were removed."""
         return await self._run(self._requests.hash_delete(key, fields))
 
     async def hash_increment(self, key: Text, field: Text, delta: int = 1) -> int:
-        """Add to the integer in a field, 0 without one; return the sum."""
+        """Add to the integer in a field, which is 0 if missing; return the sum."""
         return await self._run(self._requests.hash_increment(key, field, delta))
 
     async def hash_expire(
@@ -58,17 +58,17 @@ class AsyncCollections:
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> list[bool]:
-        """Let fields expire after ttl seconds or at a time; return for each whether it will."""
+        """Set the TTL of fields in seconds, or their expiry time; return for each whether it was set."""
         if (ttl is None) == (at is None):
             raise ValueError("either ttl or at is needed")
         return await self._run(self._requests.hash_expire(key, fields, expiry(ttl, at, False, None), condition))
 
     async def hash_persist(self, key: Text, *fields: Text) -> list[bool]:
-        """Remove the deadlines of fields; return for each whether it had one."""
+        """Remove the expiry times of fields; return for each whether it had one."""
         return await self._run(self._requests.hash_expire(key, fields, {"persist": True}, "always"))
 
     async def hash_ttl(self, key: Text, *fields: Text, read_mode: ReadMode | None = None) -> list[float | None]:
-        """Return how many seconds each field still lives: NEVER without a deadline, None without the field."""
+        """Return each field's TTL in seconds: NEVER if it has none, and None if the field does not exist."""
         return await self._run(self._requests.hash_ttl(key, fields).reading(read_mode))
 
     async def hash_set_with_expiry(
@@ -81,7 +81,10 @@ class AsyncCollections:
         keep_ttl: bool = False,
         condition: SetCondition = "always",
     ) -> bool:
-        """Set fields and their deadline in one step; return whether they were set. A condition is about all fields."""
+        """Set fields and their expiry time atomically; return whether they were set.
+
+        A condition applies to all fields.
+        """
         if not (expires := expiry(ttl, expire_at, keep_ttl, None)):
             raise ValueError("one of ttl, expire_at and keep_ttl is needed")
         return await self._run(self._requests.hash_set_with_expiry(key, fields, expires, condition))
@@ -89,7 +92,7 @@ class AsyncCollections:
     async def hash_get_and_expire(
         self, key: Text, *fields: Text, ttl: float | None = None, at: datetime | None = None, persist: bool = False
     ) -> list[bytes | None]:
-        """Return the values of fields, and in the same step give them a new deadline or, with persist, none."""
+        """Return the values of fields, and atomically set their TTL or, with persist, remove it."""
         if (ttl is not None) + (at is not None) + persist != 1:
             raise ValueError("one of ttl, at and persist is needed")
         expires = {"persist": True} if persist else expiry(ttl, at, False, None)
@@ -112,15 +115,15 @@ class AsyncCollections:
                 return
 
     async def list_push(self, key: Text, *values: Argument, end: ListEnd = "tail", if_present: bool = False) -> int:
-        """Put values at an end of a list, one after the other; return how long it is then."""
+        """Push values onto one end of a list, in order; return its new length."""
         return await self._run(self._requests.list_push(key, values, end, if_present))
 
     async def list_pop(
         self, *keys: Text, end: ListEnd = "head", count: int = 1, wait: float | None = None
     ) -> tuple[bytes, list[bytes]] | None:
-        """Take up to count values from the first list that has any; return its key and them, None without.
+        """Take up to count values from the first list that has any; return its key and the values, or None.
 
-        With wait it waits so many seconds for one. Such a call is not repeated when its outcome is unknown.
+        With wait it waits up to that many seconds for one. Such a call is not retried if its outcome is unknown.
         """
         return await self._run(self._requests.list_pop(keys, end, count, wait))
 
@@ -133,13 +136,13 @@ class AsyncCollections:
         destination_end: ListEnd = "tail",
         wait: float | None = None,
     ) -> bytes | None:
-        """Move a value from one list to another and return it, None without one; it waits as list_pop does."""
+        """Move a value from one list to another and return it, or None if there is none; it waits as list_pop does."""
         return await self._run(self._requests.list_move(source, destination, source_end, destination_end, wait))
 
     async def list_range(
         self, key: Text, start: int = 0, stop: int = -1, *, read_mode: ReadMode | None = None
     ) -> list[bytes]:
-        """Return the values from one position to another, that one included; -1 is the last."""
+        """Return the values between two indexes, inclusive; -1 is the last."""
         return await self._run(self._requests.list_range(key, start, stop).reading(read_mode))
 
     async def list_length(self, key: Text, *, read_mode: ReadMode | None = None) -> int:
@@ -147,15 +150,15 @@ class AsyncCollections:
         return await self._run(self._requests.list_length(key).reading(read_mode))
 
     async def list_trim(self, key: Text, start: int, stop: int) -> None:
-        """Remove all values but those from one position to another."""
+        """Remove all values but those between two indexes, inclusive."""
         await self._run(self._requests.list_trim(key, start, stop))
 
     async def set_add(self, key: Text, *members: Argument) -> int:
-        """Add members to a set in one step; return how many are new."""
+        """Add members to a set atomically; return how many are new."""
         return await self._run(self._requests.set_add(key, members))
 
     async def set_remove(self, key: Text, *members: Argument) -> int:
-        """Remove members of a set in one step; return how many there were."""
+        """Remove members of a set atomically; return how many were removed."""
         return await self._run(self._requests.set_remove(key, members))
 
     async def set_contains(self, key: Text, *members: Argument, read_mode: ReadMode | None = None) -> list[bool]:
@@ -163,7 +166,7 @@ class AsyncCollections:
         return await self._run(self._requests.set_contains(key, members).reading(read_mode))
 
     async def set_members(self, key: Text, *, read_mode: ReadMode | None = None) -> set[bytes]:
-        """Return all members of a set, read in one step."""
+        """Return all members of a set, read atomically."""
         return await self._run(self._requests.set_members(key).reading(read_mode))
 
     async def set_scan(
@@ -185,11 +188,11 @@ class AsyncCollections:
     async def set_combine(
         self, *keys: Text, operation: SetOperation = "union", read_mode: ReadMode | None = None
     ) -> set[bytes]:
-        """Return the union of sets, their intersection, or what the first has and no other."""
+        """Return the union of sets, their intersection, or their difference."""
         return await self._run(self._requests.set_combine(keys, operation).reading(read_mode))
 
     async def set_store(self, destination: Text, *keys: Text, operation: SetOperation = "union") -> int:
-        """Store at a key what set_combine returns; return how many members that are."""
+        """Store at a key what set_combine returns; return its number of members."""
         return await self._run(self._requests.set_store(destination, keys, operation))
 
     async def sorted_set_add(
@@ -199,15 +202,15 @@ class AsyncCollections:
         *,
         condition: ScoreCondition = "always",
     ) -> int:
-        """Give members their scores in one step; return how many are new or have another score."""
+        """Set the scores of members atomically; return how many were added or changed."""
         return await self._run(self._requests.sorted_set_add(key, scores, condition))
 
     async def sorted_set_increment(self, key: Text, member: Argument, delta: float = 1.0) -> float:
-        """Add to the score of a member, 0 without one; return the sum."""
+        """Add to the score of a member, which is 0 if missing; return the sum."""
         return await self._run(self._requests.sorted_set_increment(key, member, delta))
 
     async def sorted_set_remove(self, key: Text, *members: Argument, within: Range | None = None) -> int:
-        """Remove members, or those within a RankRange, ScoreRange or TextRange; return how many there were."""
+        """Remove members, or those within a RankRange, ScoreRange or TextRange; return how many were removed."""
         return await self._run(self._requests.sorted_set_remove(key, members, within))
 
     async def sorted_set_score(
@@ -216,13 +219,13 @@ class AsyncCollections:
         *members: Argument,
         read_mode: ReadMode | None = None,
     ) -> list[float | None]:
-        """Return the score of each member, None without one."""
+        """Return the score of each member, or None if there is none."""
         return await self._run(self._requests.sorted_set_score(key, members).reading(read_mode))
 
     async def sorted_set_rank(
         self, key: Text, member: Argument, *, reverse: bool = False, read_mode: ReadMode | None = None
     ) -> int | None:
-        """Return at which place a member stands, from 0 and the lowest score, None if it does not."""
+        """Return the rank of a member, counted from 0 at the lowest score, or None if it is missing."""
         return await self._run(self._requests.sorted_set_rank(key, member, reverse).reading(read_mode))
 
     async def sorted_set_range(

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Collections:
-    """What a client does with collections. One that loses its last element is gone."""
+    """The client's methods for collections. A collection is deleted with its last element."""
 
     _requests: Requests
 
@@ -28,27 +28,27 @@ class Collections:
     def _run(self, call: Call[T]) -> T: ...
 
     def hash_set(self, key: Text, fields: Mapping[Any, Argument], *, if_absent: bool = False) -> int:
-        """Set fields of a hash in one step; return how many are new. With if_absent there must be one."""
+        """Set fields of a hash atomically; return how many are new. With if_absent, pass exactly one field."""
         return self._run(self._requests.hash_set(key, fields, if_absent))
 
     def hash_get(self, key: Text, field: Text, *, read_mode: ReadMode | None = None) -> bytes | None:
-        """Return the value of a field, None without one."""
+        """Return the value of a field, or None if there is none."""
         return (self._run(self._requests.hash_get(key, (field,)).reading(read_mode)))[0]
 
     def hash_get_many(self, key: Text, *fields: Text, read_mode: ReadMode | None = None) -> list[bytes | None]:
-        """Return the values of several fields, read in one step."""
+        """Return the values of several fields, read atomically."""
         return self._run(self._requests.hash_get(key, fields).reading(read_mode))
 
     def hash_get_all(self, key: Text, *, read_mode: ReadMode | None = None) -> dict[bytes, bytes]:
-        """Return all fields of a hash, read in one step."""
+        """Return all fields of a hash, read atomically."""
         return self._run(self._requests.hash_get_all(key).reading(read_mode))
 
     def hash_delete(self, key: Text, *fields: Text) -> int:
-        """Remove fields in one step; return how many there were."""
+        """Remove fields atomically; return how many were removed."""
         return self._run(self._requests.hash_delete(key, fields))
 
     def hash_increment(self, key: Text, field: Text, delta: int = 1) -> int:
-        """Add to the integer in a field, 0 without one; return the sum."""
+        """Add to the integer in a field, which is 0 if missing; return the sum."""
         return self._run(self._requests.hash_increment(key, field, delta))
 
     def hash_expire(
@@ -59,17 +59,17 @@ class Collections:
         at: datetime | None = None,
         condition: ExpireCondition = "always",
     ) -> list[bool]:
-        """Let fields expire after ttl seconds or at a time; return for each whether it will."""
+        """Set the TTL of fields in seconds, or their expiry time; return for each whether it was set."""
         if (ttl is None) == (at is None):
             raise ValueError("either ttl or at is needed")
         return self._run(self._requests.hash_expire(key, fields, expiry(ttl, at, False, None), condition))
 
     def hash_persist(self, key: Text, *fields: Text) -> list[bool]:
-        """Remove the deadlines of fields; return for each whether it had one."""
+        """Remove the expiry times of fields; return for each whether it had one."""
         return self._run(self._requests.hash_expire(key, fields, {"persist": True}, "always"))
 
     def hash_ttl(self, key: Text, *fields: Text, read_mode: ReadMode | None = None) -> list[float | None]:
-        """Return how many seconds each field still lives: NEVER without a deadline, None without the field."""
+        """Return each field's TTL in seconds: NEVER if it has none, and None if the field does not exist."""
         return self._run(self._requests.hash_ttl(key, fields).reading(read_mode))
 
     def hash_set_with_expiry(
@@ -82,7 +82,10 @@ class Collections:
         keep_ttl: bool = False,
         condition: SetCondition = "always",
     ) -> bool:
-        """Set fields and their deadline in one step; return whether they were set. A condition is about all fields."""
+        """Set fields and their expiry time atomically; return whether they were set.
+
+        A condition applies to all fields.
+        """
         if not (expires := expiry(ttl, expire_at, keep_ttl, None)):
             raise ValueError("one of ttl, expire_at and keep_ttl is needed")
         return self._run(self._requests.hash_set_with_expiry(key, fields, expires, condition))
@@ -90,7 +93,7 @@ class Collections:
     def hash_get_and_expire(
         self, key: Text, *fields: Text, ttl: float | None = None, at: datetime | None = None, persist: bool = False
     ) -> list[bytes | None]:
-        """Return the values of fields, and in the same step give them a new deadline or, with persist, none."""
+        """Return the values of fields, and atomically set their TTL or, with persist, remove it."""
         if (ttl is not None) + (at is not None) + persist != 1:
             raise ValueError("one of ttl, at and persist is needed")
         expires = {"persist": True} if persist else expiry(ttl, at, False, None)
@@ -112,15 +115,15 @@ class Collections:
                 return
 
     def list_push(self, key: Text, *values: Argument, end: ListEnd = "tail", if_present: bool = False) -> int:
-        """Put values at an end of a list, one after the other; return how long it is then."""
+        """Push values onto one end of a list, in order; return its new length."""
         return self._run(self._requests.list_push(key, values, end, if_present))
 
     def list_pop(
         self, *keys: Text, end: ListEnd = "head", count: int = 1, wait: float | None = None
     ) -> tuple[bytes, list[bytes]] | None:
-        """Take up to count values from the first list that has any; return its key and them, None without.
+        """Take up to count values from the first list that has any; return its key and the values, or None.
 
-        With wait it waits so many seconds for one. Such a call is not repeated when its outcome is unknown.
+        With wait it waits up to that many seconds for one. Such a call is not retried if its outcome is unknown.
         """
         return self._run(self._requests.list_pop(keys, end, count, wait))
 
@@ -133,13 +136,13 @@ class Collections:
         destination_end: ListEnd = "tail",
         wait: float | None = None,
     ) -> bytes | None:
-        """Move a value from one list to another and return it, None without one; it waits as list_pop does."""
+        """Move a value from one list to another and return it, or None if there is none; it waits as list_pop does."""
         return self._run(self._requests.list_move(source, destination, source_end, destination_end, wait))
 
     def list_range(
         self, key: Text, start: int = 0, stop: int = -1, *, read_mode: ReadMode | None = None
     ) -> list[bytes]:
-        """Return the values from one position to another, that one included; -1 is the last."""
+        """Return the values between two indexes, inclusive; -1 is the last."""
         return self._run(self._requests.list_range(key, start, stop).reading(read_mode))
 
     def list_length(self, key: Text, *, read_mode: ReadMode | None = None) -> int:
@@ -147,15 +150,15 @@ class Collections:
         return self._run(self._requests.list_length(key).reading(read_mode))
 
     def list_trim(self, key: Text, start: int, stop: int) -> None:
-        """Remove all values but those from one position to another."""
+        """Remove all values but those between two indexes, inclusive."""
         self._run(self._requests.list_trim(key, start, stop))
 
     def set_add(self, key: Text, *members: Argument) -> int:
-        """Add members to a set in one step; return how many are new."""
+        """Add members to a set atomically; return how many are new."""
         return self._run(self._requests.set_add(key, members))
 
     def set_remove(self, key: Text, *members: Argument) -> int:
-        """Remove members of a set in one step; return how many there were."""
+        """Remove members of a set atomically; return how many were removed."""
         return self._run(self._requests.set_remove(key, members))
 
     def set_contains(self, key: Text, *members: Argument, read_mode: ReadMode | None = None) -> list[bool]:
@@ -163,7 +166,7 @@ class Collections:
         return self._run(self._requests.set_contains(key, members).reading(read_mode))
 
     def set_members(self, key: Text, *, read_mode: ReadMode | None = None) -> set[bytes]:
-        """Return all members of a set, read in one step."""
+        """Return all members of a set, read atomically."""
         return self._run(self._requests.set_members(key).reading(read_mode))
 
     def set_scan(
@@ -184,11 +187,11 @@ class Collections:
     def set_combine(
         self, *keys: Text, operation: SetOperation = "union", read_mode: ReadMode | None = None
     ) -> set[bytes]:
-        """Return the union of sets, their intersection, or what the first has and no other."""
+        """Return the union of sets, their intersection, or their difference."""
         return self._run(self._requests.set_combine(keys, operation).reading(read_mode))
 
     def set_store(self, destination: Text, *keys: Text, operation: SetOperation = "union") -> int:
-        """Store at a key what set_combine returns; return how many members that are."""
+        """Store at a key what set_combine returns; return its number of members."""
         return self._run(self._requests.set_store(destination, keys, operation))
 
     def sorted_set_add(
@@ -198,15 +201,15 @@ class Collections:
         *,
         condition: ScoreCondition = "always",
     ) -> int:
-        """Give members their scores in one step; return how many are new or have another score."""
+        """Set the scores of members atomically; return how many were added or changed."""
         return self._run(self._requests.sorted_set_add(key, scores, condition))
 
     def sorted_set_increment(self, key: Text, member: Argument, delta: float = 1.0) -> float:
-        """Add to the score of a member, 0 without one; return the sum."""
+        """Add to the score of a member, which is 0 if missing; return the sum."""
         return self._run(self._requests.sorted_set_increment(key, member, delta))
 
     def sorted_set_remove(self, key: Text, *members: Argument, within: Range | None = None) -> int:
-        """Remove members, or those within a RankRange, ScoreRange or TextRange; return how many there were."""
+        """Remove members, or those within a RankRange, ScoreRange or TextRange; return how many were removed."""
         return self._run(self._requests.sorted_set_remove(key, members, within))
 
     def sorted_set_score(
@@ -215,13 +218,13 @@ class Collections:
         *members: Argument,
         read_mode: ReadMode | None = None,
     ) -> list[float | None]:
-        """Return the score of each member, None without one."""
+        """Return the score of each member, or None if there is none."""
         return self._run(self._requests.sorted_set_score(key, members).reading(read_mode))
 
     def sorted_set_rank(
         self, key: Text, member: Argument, *, reverse: bool = False, read_mode: ReadMode | None = None
     ) -> int | None:
-        """Return at which place a member stands, from 0 and the lowest score, None if it does not."""
+        """Return the rank of a member, counted from 0 at the lowest score, or None if it is missing."""
         return self._run(self._requests.sorted_set_rank(key, member, reverse).reading(read_mode))
 
     def sorted_set_range(

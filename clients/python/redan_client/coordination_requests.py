@@ -17,7 +17,7 @@ from redan_client.stubs import kv_pb2
 
 @dataclass(frozen=True, slots=True)
 class LeaseInfo:
-    """How a lease stands."""
+    """The state of a lease."""
 
     remaining: float
     """Seconds that it still lives unless it is kept alive."""
@@ -30,7 +30,7 @@ class LeaseInfo:
 
 
 class LockInfo(NamedTuple):
-    """How a lock stands."""
+    """The state of a lock."""
 
     lease_id: int
     """The lease that holds it; 0 if nobody does."""
@@ -61,7 +61,7 @@ class CoordinationRequests(RequestIds):
         return Call("LeaseRevoke", request, lambda response: int(response.deleted), self._request_ids)
 
     def get_lease(self, lease_id: int) -> Call[LeaseInfo]:
-        """Read how a lease stands."""
+        """Read the state of a lease."""
         request = kv_pb2.LeaseGetRequest(lease_id=lease_id, with_attached=True)
         return Call("LeaseGet", request, _lease_info, runs_once=True, only_reads=True)
 
@@ -90,7 +90,7 @@ class CoordinationRequests(RequestIds):
         return Call("Unlock", request, lambda response: bool(response.released), runs_once=True)
 
     def get_lock(self, name: Text) -> Call[LockInfo]:
-        """Read how a lock stands."""
+        """Read the state of a lock."""
         return Call(
             "LockGet",
             kv_pb2.LockGetRequest(name=encoded(name)),

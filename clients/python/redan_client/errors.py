@@ -1,4 +1,5 @@
-"""The errors of the client, sorted by what the caller may conclude, and how they are read from a call that failed.
+"""The errors of the client, classified by whether the request was applied, and how they are read from a call that
+failed.
 
 Tree::
 
@@ -51,13 +52,14 @@ class RedanError(Exception):
         self.code = code
         """Name of the canonical status code, such as ABORTED."""
         self.reason = reason
-        """Why, such as WRONG_TYPE; empty if no node said so."""
+        """The reason, such as WRONG_TYPE; empty if the error is not from a node."""
         self.metadata = metadata
-        """What else the node said, such as `prefix`, the first word of the error that a Redis client would see."""
+        """Further details from the node, such as `prefix`, the first word of the error that a Redis client would see.
+        """
 
 
 class RequestError(RedanError):
-    """The request is wrong: the same one fails again."""
+    """The request is invalid, so a retry fails too."""
 
 
 class AuthenticationError(RequestError):
@@ -65,7 +67,7 @@ class AuthenticationError(RequestError):
 
 
 class CompactedError(RequestError):
-    """The changes that a watch asks for are not kept any more: read the keys anew, and watch them from then on."""
+    """The changes that a watch asks for are not kept any more: read the keys again, and start a new watch."""
 
 
 class LeaseLostError(RequestError):
@@ -73,15 +75,15 @@ class LeaseLostError(RequestError):
 
 
 class NotAppliedError(RedanError):
-    """Nothing was done and nothing will happen later."""
+    """The request was not applied, and never will be."""
 
 
 class LockHeldError(NotAppliedError):
-    """Another one holds the lock, and did so for as long as the caller would wait."""
+    """Another lease held the lock for the whole wait."""
 
 
 class OutcomeUnknownError(RedanError):
-    """The write may or may not be applied, or may still be."""
+    """The write may have been applied, or may still be applied later."""
 
 
 _BY_OUTCOME: Final[dict[str, type[RedanError]]] = {"rejected": RequestError, "not_applied": NotAppliedError}

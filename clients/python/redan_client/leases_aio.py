@@ -1,10 +1,10 @@
 """Leases and locks of the client for asyncio.
 
 A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with it, and locks. It is
-kept alive alongside the program. If no node can be reached for too long, or the program stood still, it is lost: others
+kept alive alongside the program. If no node can be reached for too long, or the program was paused, it is lost: others
 may hold the locks then.
 
-Guarantees: a lease is said to be lost no later than it ends, as far as this machine's clock is right about seconds.
+Guarantees: a lease is said to be lost no later than it ends, provided that this machine's clock runs at the right rate.
 Leaves to the caller: looking whether it was lost before what must not happen twice; or tokens, which make sure.
 Reference: Kleppmann, How to do distributed locking, 2016 (fencing tokens).
 """
@@ -30,14 +30,14 @@ LONGEST_WAIT: Final = 86_400.0
 
 
 class AsyncLease:
-    """A deadline that keys and locks share, put off for as long as the program lives; made by AsyncClient.lease."""
+    """A TTL that keys and locks share, renewed for as long as the program runs; created by AsyncClient.lease."""
 
     def __init__(self, client: AsyncClient, ttl: float) -> None:
         self._client = client
         self.id = 0
-        """Its number, for `set` and others; 0 before it was granted."""
+        """Its id, for `set` and other writes; 0 before it was granted."""
         self.ttl = ttl
-        """Seconds that it lives when it is not kept alive any more."""
+        """Its TTL in seconds, counted from the last renewal."""
         self._ends = inf
         """When the cluster may let it end, by the clock of this process."""
         self._over = Moment()
@@ -59,7 +59,7 @@ class AsyncLease:
                 raise
 
     async def grant(self) -> None:
-        """Make the lease, and keep it alive from now on, until it is closed; a with statement does both."""
+        """Create the lease, and renew it until it is closed; a with statement does both."""
         if self._alongside is not None:
             raise ValueError("a lease is granted once")
         asked = monotonic()
@@ -100,7 +100,7 @@ class AsyncLease:
         return monotonic() >= self._ends
 
     async def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost, at most so many seconds; return whether it is. Closing it ends the wait too."""
+        """Wait until it is lost, at most `timeout` seconds; return whether it is. Closing it ends the wait too."""
         until = monotonic() + seconds
         while not self.is_lost and (now := monotonic()) < until:
             if await self._over.wait(min(self._ends, until) - now):
@@ -129,7 +129,7 @@ class AsyncLease:
 
 
 class AsyncLock:
-    """A lock, held by a lease; made by AsyncClient.lock."""
+    """A lock, held by a lease; created by AsyncClient.lock."""
 
     def __init__(
         self,
@@ -142,9 +142,9 @@ class AsyncLock:
         self._client = client
         self.name = encoded(name)
         self.lease = lease or AsyncLease(client, ttl)
-        """What holds it; kept alive until the lock is released."""
+        """The lease that holds it, which is renewed until the lock is released."""
         self.token = 0
-        """Greater than that of every holder before; 0 while it is not held."""
+        """The fencing token, greater than that of every earlier holder; 0 while it is not held."""
         self._is_shared = lease is not None
         self._wait = wait
 
@@ -162,7 +162,7 @@ class AsyncLock:
                 raise
 
     async def acquire(self) -> int:
-        """Take the lock and return its token. Raise LockHeldError if another one holds it all the time."""
+        """Take the lock and return its token. Raise LockHeldError if another lease holds it for the whole wait."""
         if not self._is_shared:
             self.lease = AsyncLease(self._client, self.lease.ttl)
             await self.lease.grant()
@@ -175,7 +175,7 @@ class AsyncLock:
         return self.token
 
     async def release(self) -> None:
-        """Let go of the lock. Raise LeaseLostError if it was lost before."""
+        """Release the lock. Raise LeaseLostError if it was lost before."""
         self.token = 0
         if not self._is_shared:
             await self.lease.close()
@@ -186,7 +186,7 @@ class AsyncLock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, or may have, while the lock was held: another one may hold it."""
+        """Whether the lease has ended, or may have, while the lock was held: another program may hold it."""
         return self.lease.is_lost
 
     async def wait_lost(self, seconds: float = inf) -> bool:

@@ -2,10 +2,10 @@
 """Leases and locks of the client for programs without an event loop.
 
 A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with it, and locks. It is
-kept alive alongside the program. If no node can be reached for too long, or the program stood still, it is lost: others
+kept alive alongside the program. If no node can be reached for too long, or the program was paused, it is lost: others
 may hold the locks then.
 
-Guarantees: a lease is said to be lost no later than it ends, as far as this machine's clock is right about seconds.
+Guarantees: a lease is said to be lost no later than it ends, provided that this machine's clock runs at the right rate.
 Leaves to the caller: looking whether it was lost before what must not happen twice; or tokens, which make sure.
 Reference: Kleppmann, How to do distributed locking, 2016 (fencing tokens).
 """
@@ -31,14 +31,14 @@ LONGEST_WAIT: Final = 86_400.0
 
 
 class Lease:
-    """A deadline that keys and locks share, put off for as long as the program lives; made by Client.lease."""
+    """A TTL that keys and locks share, renewed for as long as the program runs; created by Client.lease."""
 
     def __init__(self, client: Client, ttl: float) -> None:
         self._client = client
         self.id = 0
-        """Its number, for `set` and others; 0 before it was granted."""
+        """Its id, for `set` and other writes; 0 before it was granted."""
         self.ttl = ttl
-        """Seconds that it lives when it is not kept alive any more."""
+        """Its TTL in seconds, counted from the last renewal."""
         self._ends = inf
         """When the cluster may let it end, by the clock of this process."""
         self._over = Moment()
@@ -60,7 +60,7 @@ class Lease:
                 raise
 
     def grant(self) -> None:
-        """Make the lease, and keep it alive from now on, until it is closed; a with statement does both."""
+        """Create the lease, and renew it until it is closed; a with statement does both."""
         if self._alongside is not None:
             raise ValueError("a lease is granted once")
         asked = monotonic()
@@ -101,7 +101,7 @@ class Lease:
         return monotonic() >= self._ends
 
     def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost, at most so many seconds; return whether it is. Closing it ends the wait too."""
+        """Wait until it is lost, at most `timeout` seconds; return whether it is. Closing it ends the wait too."""
         until = monotonic() + seconds
         while not self.is_lost and (now := monotonic()) < until:
             if self._over.wait(min(self._ends, until) - now):
@@ -130,7 +130,7 @@ class Lease:
 
 
 class Lock:
-    """A lock, held by a lease; made by Client.lock."""
+    """A lock, held by a lease; created by Client.lock."""
 
     def __init__(
         self,
@@ -143,9 +143,9 @@ class Lock:
         self._client = client
         self.name = encoded(name)
         self.lease = lease or Lease(client, ttl)
-        """What holds it; kept alive until the lock is released."""
+        """The lease that holds it, which is renewed until the lock is released."""
         self.token = 0
-        """Greater than that of every holder before; 0 while it is not held."""
+        """The fencing token, greater than that of every earlier holder; 0 while it is not held."""
         self._is_shared = lease is not None
         self._wait = wait
 
@@ -163,7 +163,7 @@ class Lock:
                 raise
 
     def acquire(self) -> int:
-        """Take the lock and return its token. Raise LockHeldError if another one holds it all the time."""
+        """Take the lock and return its token. Raise LockHeldError if another lease holds it for the whole wait."""
         if not self._is_shared:
             self.lease = Lease(self._client, self.lease.ttl)
             self.lease.grant()
@@ -176,7 +176,7 @@ class Lock:
         return self.token
 
     def release(self) -> None:
-        """Let go of the lock. Raise LeaseLostError if it was lost before."""
+        """Release the lock. Raise LeaseLostError if it was lost before."""
         self.token = 0
         if not self._is_shared:
             self.lease.close()
@@ -187,7 +187,7 @@ class Lock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, or may have, while the lock was held: another one may hold it."""
+        """Whether the lease has ended, or may have, while the lock was held: another program may hold it."""
         return self.lease.is_lost
 
     def wait_lost(self, seconds: float = inf) -> bool:

@@ -1,4 +1,4 @@
-"""What is repeated, when and for how long: decisions only, so that both clients make the same ones.
+"""What is retried, when and for how long: decisions only, so that both clients make the same ones.
 
 Guarantees: a call is repeated only if nothing was done, or if doing it twice is the same as once: a read, or a write
 with a request id, which the cluster runs once however often it comes. A call ends within its time limit, with the last
@@ -31,16 +31,16 @@ came to the same. Any other refusal may precede the look at the request id, and 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """How long and how often."""
+    """Timeouts and backoff."""
 
     timeout: float = 10.0
-    """Seconds for a call, with all of its attempts."""
+    """Seconds for a call, including its retries."""
     attempt_timeout: float = 3.0
-    """Seconds for one attempt: a node that hangs is left after that, and after a third of it when asked who leads."""
+    """Seconds for one attempt: the client then tries another node. Asking for the leader gets a third of that."""
     first_pause: float = 0.02
-    """Seconds, at most, before the second attempt; an election takes some tenths."""
+    """The longest backoff before the first retry, in seconds."""
     longest_pause: float = 0.5
-    """Seconds, at most, before any attempt."""
+    """The longest backoff before any retry, in seconds."""
 
     def __post_init__(self) -> None:
         for name in self.__slots__:
@@ -49,7 +49,7 @@ class Settings:
 
 
 def may_pass(error: RedanError) -> bool:
-    """Tell whether the same request may fare better a little later."""
+    """Return whether the same request may succeed a little later."""
     if isinstance(error, NotAppliedError):
         return error.reason not in LASTING
     if isinstance(error, OutcomeUnknownError):
@@ -58,12 +58,14 @@ def may_pass(error: RedanError) -> bool:
 
 
 def is_safe(error: RedanError, *, runs_once: bool) -> bool:
-    """Tell whether a request that failed may be repeated; ``runs_once`` says that twice is the same as once."""
+    """Return whether a request that failed may be retried; ``runs_once`` says that twice is the same as once."""
     return may_pass(error) and (runs_once or isinstance(error, NotAppliedError))
 
 
 def after_unknown(unknown: OutcomeUnknownError | None, error: RedanError) -> RedanError:
-    """Return what to tell of a request that failed, after an attempt of unknown outcome, None if there was none."""
+    """Return the error to report for a request that failed, after an attempt of unknown outcome, None if there was
+    none.
+    """
     if unknown is None or isinstance(error, OutcomeUnknownError) or error.reason in FIRST_ANSWER:
         return error
     text = f"{unknown}; it was repeated, and failed: {error.reason or error.code}: {error}"
@@ -71,14 +73,16 @@ def after_unknown(unknown: OutcomeUnknownError | None, error: RedanError) -> Red
 
 
 def of_read(error: RedanError) -> RedanError:
-    """Return what to tell of a request that only reads and failed: nothing was done, whatever became of the call."""
+    """Return the error to report for a request that only reads and failed: nothing was done, whatever became of the
+    call.
+    """
     if isinstance(error, OutcomeUnknownError):
         return NotAppliedError(str(error), code=error.code, reason=error.reason, metadata=error.metadata)
     return error
 
 
 def is_node_at_fault(error: RedanError) -> bool:
-    """Tell whether another node should be asked next."""
+    """Return whether another node should be asked next."""
     return error.reason in NODE_AT_FAULT or (not error.reason and error.code in LOST_CALL)
 
 
@@ -114,7 +118,7 @@ class Attempts:
         return min(self._settings.attempt_timeout / 3, self.seconds(now))
 
     def pause_after(self, error: RedanError, now: float, *, runs_once: bool) -> float:
-        """Return how many seconds to wait before the next attempt. Raise what to tell if there is none."""
+        """Return how many seconds to wait before the next attempt. Raise the error to report if there is none."""
         told = after_unknown(self._unknown, error)
         if self._only_reads:
             told = of_read(told)

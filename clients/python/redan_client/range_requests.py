@@ -48,7 +48,7 @@ class Position:
     index: int
     """Index of an entry of the log."""
     place: int
-    """So many changes of this entry come before."""
+    """The number of earlier changes in this entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +56,9 @@ class Change:
     """One change of a key."""
 
     kind: ChangeKind
-    """stored: the key is there, new or changed. removed: it is gone. flushed: all keys of the database are gone.
-    swapped: the database has the keys of another one, which have to be read anew."""
+    """stored: the key was created or changed. removed: it is gone. flushed: all keys of the database are gone. swapped:
+    the database has the keys of another one, which have to be read again.
+    """
     event: str
     """What was done, by the names of Redis's keyspace events, such as `set`, `hset`, `del` or `expired`."""
     key: bytes

@@ -24,7 +24,7 @@ SetCondition: TypeAlias = Literal["always", "if_absent", "if_present"]
 ExpireCondition: TypeAlias = Literal["always", "if_none", "if_some", "if_later", "if_sooner"]
 
 NEVER: Final = inf
-"""How long a key lives that has no deadline."""
+"""The TTL of a key that does not expire."""
 
 DATA_COMMANDS: Final = frozenset(
     """
@@ -95,7 +95,7 @@ class Versioned(NamedTuple):
     value: bytes | None
     """The string; None for the other types."""
     collection: Any
-    """All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and their like."""
+    """All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and similar commands."""
 
 
 class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
@@ -166,7 +166,7 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
     def hash_expire(
         self, key: Text, fields: tuple[Text, ...], expires: Mapping[str, Any], condition: ExpireCondition
     ) -> Call[list[bool]]:
-        """Set or remove the deadlines of fields."""
+        """Set or remove the expiry times of fields."""
         request = kv_pb2.HashExpireRequest(
             key=encoded(key), fields=map(encoded, fields), condition=_EXPIRE_CONDITIONS[condition], **expires
         )
@@ -180,7 +180,7 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
     def hash_set_with_expiry(
         self, key: Text, fields: Mapping[Any, Argument], expires: Mapping[str, Any], condition: SetCondition
     ) -> Call[bool]:
-        """Set fields of a hash and their deadline."""
+        """Set fields of a hash and their expiry time."""
         entries = [kv_pb2.FieldValue(field=encoded(field), value=encoded(value)) for field, value in fields.items()]
         request = kv_pb2.HashSetWithExpiryRequest(
             key=encoded(key), entries=entries, condition=_SET_CONDITIONS[condition], **expires
@@ -190,7 +190,7 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
     def hash_get_and_expire(
         self, key: Text, fields: tuple[Text, ...], expires: Mapping[str, Any]
     ) -> Call[list[bytes | None]]:
-        """Read fields, and set or remove their deadlines."""
+        """Read fields, and set or remove their expiry times."""
         request = kv_pb2.HashGetAndExpireRequest(key=encoded(key), fields=map(encoded, fields), **expires)
         return self._write("HashGetAndExpire", request, _lookups)
 
@@ -254,12 +254,12 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         return Call("Execute", request, lambda response: python_value(response.value), runs_once, only_reads(command))
 
     def runs_once(self, command: list[bytes]) -> bool:
-        """Tell whether a command is one that a request id makes run once, and gets one; or reads."""
+        """Return whether a command is one that a request id makes run once, and gets one; or reads."""
         return self._request_ids and bool(command) and command[0].decode("latin-1").upper() in DATA_COMMANDS
 
 
 def only_reads(command: list[bytes]) -> bool:
-    """Tell whether a command changes nothing."""
+    """Return whether a command changes nothing."""
     return bool(command) and command[0].decode("latin-1").upper() in READ_COMMANDS
 
 

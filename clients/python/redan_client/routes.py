@@ -44,11 +44,11 @@ class Routes:
         self._term = 0
 
     def target(self) -> str:
-        """Return whom to ask, "" if it has to be found out first."""
+        """Return the node to ask, "" if it has to be found out first."""
         return self._target
 
     def candidates(self, now: float) -> list[str]:
-        """Return whom to ask for Status, in order: those that failed of late come last, the latest at the end."""
+        """Return the nodes to ask for Status, with those that failed recently last."""
         known = list(dict.fromkeys([*self._given, *self._members]))
         return sorted(known, key=lambda address: until if (until := self._avoided.get(address, 0.0)) > now else 0.0)
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class AsyncPipeline(Commands):
-    """Commands that are sent together; made by AsyncClient.pipeline."""
+    """Commands that are sent together; created by AsyncClient.pipeline."""
 
     def __init__(self, client: AsyncClient, read_mode: ReadMode | None) -> None:
         super().__init__(client._requests)
@@ -67,17 +67,17 @@ class AsyncPipeline(Commands):
 
 
 class AsyncTransaction(Expectations):
-    """Commands that run as a whole, depending on what keys hold; made by AsyncClient.transaction."""
+    """Commands that run atomically, depending on conditions on keys; created by AsyncClient.transaction."""
 
     def __init__(self, client: AsyncClient) -> None:
         super().__init__(client._requests)
         self._client = client
 
     async def execute(self, *, raise_errors: bool = True) -> TransactionResult:
-        """Run it; the result is true if all was as expected.
+        """Run it; the result is true if all conditions held.
 
         Raises the first error of a command, unless raise_errors is false: then errors are among the results. The other
-        commands have run nevertheless.
+        commands have still run.
         """
         result = await self._client._run(self.call())
         if raise_errors:

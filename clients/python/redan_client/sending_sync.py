@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Pipeline(Commands):
-    """Commands that are sent together; made by Client.pipeline."""
+    """Commands that are sent together; created by Client.pipeline."""
 
     def __init__(self, client: Client, read_mode: ReadMode | None) -> None:
         super().__init__(client._requests)
@@ -68,17 +68,17 @@ class Pipeline(Commands):
 
 
 class Transaction(Expectations):
-    """Commands that run as a whole, depending on what keys hold; made by Client.transaction."""
+    """Commands that run atomically, depending on conditions on keys; created by Client.transaction."""
 
     def __init__(self, client: Client) -> None:
         super().__init__(client._requests)
         self._client = client
 
     def execute(self, *, raise_errors: bool = True) -> TransactionResult:
-        """Run it; the result is true if all was as expected.
+        """Run it; the result is true if all conditions held.
 
         Raises the first error of a command, unless raise_errors is false: then errors are among the results. The other
-        commands have run nevertheless.
+        commands have still run.
         """
         result = self._client._run(self.call())
         if raise_errors:

@@ -31,9 +31,9 @@ class Tls:
     ) -> None:
         """Read PEM files. Raise OSError, or ValueError for a file with other content.
 
-        ca has the authorities that signed the certificates of the nodes; the default is those of the system.
-        cert and key are the client's own, for nodes that ask for a certificate.
-        server_name is the name that the certificates of all nodes must have; the default is the host of each address.
+        ca has the CAs that signed the certificates of the nodes; the default is those of the system. cert and key are
+        the client's own, for nodes that ask for a certificate. server_name is the name that the certificates of all
+        nodes must have; the default is the host of each address.
         """
         if (cert is None) != (key is None):
             raise ValueError("cert and key are given together, or not at all")

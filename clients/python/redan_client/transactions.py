@@ -1,4 +1,4 @@
-"""Commands that run as a whole, depending on what keys hold.
+"""Commands that run atomically, depending on conditions on keys.
 
 Guarantees: the commands of a transaction run at one time, with nothing of others in between; with its request id it
 runs once however often it is sent.
@@ -28,10 +28,10 @@ _COMPARISONS: Final[dict[Comparison, kv_pb2.CompareResult]] = {
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """What became of a transaction; true if all was as expected."""
+    """The result of a transaction; true if all conditions held."""
 
     succeeded: bool
-    """Whether all was as expected, so that the commands of `success` ran, and not those of `failure`."""
+    """Whether all conditions held, so that the commands of `success` ran, and not those of `failure`."""
     results: list[Any]
     """One for each command that ran, in order."""
 
@@ -40,24 +40,24 @@ class TransactionResult:
 
 
 class Expectations:
-    """What is expected of keys, and the commands for either case."""
+    """Conditions on keys, and the commands to run if they hold or fail."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
         # The transaction has a request id as a whole, and its commands have none.
         alone = Requests(requests.database, request_ids=False)
         self.success = Commands(alone)
-        """Commands to run if all is as expected; each method adds one."""
+        """Commands to run if all conditions hold; each method adds one."""
         self.failure = Commands(alone)
-        """Commands to run if anything is not."""
+        """Commands to run if any condition fails."""
         self._compare: list[kv_pb2.Compare] = []
 
     def expect_value(self, key: Text, value: Argument, comparison: Comparison = "equal") -> Self:
-        """Expect that the string at a key is this one, another one or none, or comes later or earlier in order."""
+        """Expect that the string at a key equals this one, differs or is missing, or is greater or less."""
         return self._expect(key, value=encoded(value), result=_COMPARISONS[comparison])
 
     def expect_exists(self, key: Text, exists: bool = True) -> Self:
-        """Expect that a key exists, of whatever type, or that it does not."""
+        """Expect that a key exists, of any type, or that it does not."""
         return self._expect(key, exists=exists)
 
     def expect_version(self, key: Text, version: int, comparison: Literal["equal", "not_equal"] = "equal") -> Self:
@@ -65,7 +65,7 @@ class Expectations:
         return self._expect(key, version=version, result=_COMPARISONS[comparison])
 
     def expect_lock(self, name: Text, token: int) -> Self:
-        """Expect that a lock is held with this token: who writes still holds it."""
+        """Expect that a lock is still held with this fencing token."""
         return self._expect(name, lock_token=token)
 
     def _expect(self, key: Text, **target: Any) -> Self:

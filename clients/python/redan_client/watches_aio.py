@@ -1,7 +1,7 @@
 """Changes of keys as they happen, for asyncio.
 
 Guarantees: a watch that lost its node goes on at another one where it was: no change is missing and none comes twice.
-It fails when no node answers within the time limit of a call; whoever asks for the next change then lets it try again.
+It fails when no node answers within the time limit of a call; asking for the next change then tries again.
 Leaves to the caller: reading the keys anew after CompactedError.
 Reference: proto/redan/kv/v1/kv.proto (Watch).
 """
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class AsyncWatch:
-    """An iterator of changes, which ends when it is closed; made by AsyncClient.watch."""
+    """An iterator of changes, which ends when it is closed; created by AsyncClient.watch."""
 
     def __init__(self, client: AsyncClient, request: kv_pb2.WatchRequest) -> None:
         self._client = client
@@ -73,7 +73,7 @@ class AsyncWatch:
         return self._changes.popleft()
 
     async def begin(self) -> None:
-        """Wait until it watches. Whoever reads keys then, and applies the changes to them, has them as they are."""
+        """Wait until the watch has started. To keep a copy, read the keys after that and apply the changes."""
         if self._call is None:
             await self._receive()
 
@@ -86,7 +86,7 @@ class AsyncWatch:
 
     @property
     def position(self) -> Position:
-        """Behind the last change that was told: another watch goes on there, also in another process."""
+        """The position after the last reported change. Another watch can resume there, also in another process."""
         if self._changes:
             return self._changes[0].position
         return Position(self._request.start.index, self._request.start.place)
@@ -125,7 +125,7 @@ class AsyncWatch:
         self._asked.clear()
 
     async def _choose(self, attempts: Attempts) -> str:
-        """Return whom to ask: the leader, but if changes are missing there, each other one once."""
+        """Return the node to ask: the leader, but if changes are missing there, each other one once."""
         if self._owners:
             return self._owners.pop(0)
         if self._compacted is not None:

@@ -2,7 +2,7 @@
 """Changes of keys as they happen, for programs without an event loop.
 
 Guarantees: a watch that lost its node goes on at another one where it was: no change is missing and none comes twice.
-It fails when no node answers within the time limit of a call; whoever asks for the next change then lets it try again.
+It fails when no node answers within the time limit of a call; asking for the next change then tries again.
 Leaves to the caller: reading the keys anew after CompactedError.
 Reference: proto/redan/kv/v1/kv.proto (Watch).
 """
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """An iterator of changes, which ends when it is closed; made by Client.watch."""
+    """An iterator of changes, which ends when it is closed; created by Client.watch."""
 
     def __init__(self, client: Client, request: kv_pb2.WatchRequest) -> None:
         self._client = client
@@ -74,7 +74,7 @@ class Watch:
         return self._changes.popleft()
 
     def begin(self) -> None:
-        """Wait until it watches. Whoever reads keys then, and applies the changes to them, has them as they are."""
+        """Wait until the watch has started. To keep a copy, read the keys after that and apply the changes."""
         if self._call is None:
             self._receive()
 
@@ -87,7 +87,7 @@ class Watch:
 
     @property
     def position(self) -> Position:
-        """Behind the last change that was told: another watch goes on there, also in another process."""
+        """The position after the last reported change. Another watch can resume there, also in another process."""
         if self._changes:
             return self._changes[0].position
         return Position(self._request.start.index, self._request.start.place)
@@ -126,7 +126,7 @@ class Watch:
         self._asked.clear()
 
     def _choose(self, attempts: Attempts) -> str:
-        """Return whom to ask: the leader, but if changes are missing there, each other one once."""
+        """Return the node to ask: the leader, but if changes are missing there, each other one once."""
         if self._owners:
             return self._owners.pop(0)
         if self._compacted is not None:

@@ -17,7 +17,7 @@ use crate::{
 
 /// A call that is made when it is awaited; its options come before that.
 ///
-/// It is repeated as long as that is safe. Whoever drops it while it runs may have it applied nevertheless.
+/// It is retried as long as that is safe. If you drop it while it runs, it may still be applied.
 #[must_use = "a call is made when it is awaited"]
 pub struct Call<Q, R, T> {
     pub(crate) client: Client,
@@ -41,7 +41,7 @@ impl<Q: Method, T: Send + 'static> IntoFuture for Call<Q, Q::Response, T> {
 }
 
 impl<Q: Read, T> Call<Q, Q::Response, T> {
-    /// Says how fresh the answer must be, if not as the nodes are set.
+    /// Overrides the nodes' read mode.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         *self.request.mode() = mode.into();
         self

@@ -46,7 +46,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
-    /// What proves who asks; empty for nothing.
+    /// The authorization header, or empty.
     authorization: MetadataValue<Ascii>,
     /// What the ids of this client's writes begin with; empty if writes get none.
     id_prefix: String,
@@ -56,7 +56,7 @@ struct Shared {
     channels: Mutex<HashMap<String, Channel>>,
 }
 
-/// The options of a client; made by [`Client::connect`].
+/// The options of a client; created by [`Client::connect`].
 #[must_use = "a client is made when this is awaited"]
 pub struct Connect {
     routes: Result<Routes, Error>,
@@ -78,13 +78,13 @@ impl Connect {
         self
     }
 
-    /// Is another user than the default one.
+    /// Sets the ACL user.
     pub fn user(mut self, name: impl Into<String>) -> Self {
         self.user = Some(name.into());
         self
     }
 
-    /// Proves who asks. That of the default user is printable ASCII: gRPC carries nothing else.
+    /// Sets the password. That of the default user must be printable ASCII.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = password.into();
         self
@@ -96,26 +96,26 @@ impl Connect {
         self
     }
 
-    /// Sends writes without ids: one whose outcome is unknown is not repeated then.
+    /// Sends writes without ids: a write with an unknown outcome is then not retried.
     pub fn without_request_ids(mut self) -> Self {
         self.request_ids = false;
         self
     }
 
-    /// Bounds a call with all of its attempts; 10 seconds by default.
+    /// Limits a call, including its retries; 10 seconds by default.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
     }
 
-    /// Bounds one attempt, 3 seconds by default: a node that hangs is left after that, and after a third of it when asked
-    /// who leads.
+    /// Limits one attempt, 3 seconds by default: the client then tries another node. Asking for the leader gets a third
+    /// of that.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.settings.attempt_timeout = timeout;
         self
     }
 
-    /// Bounds the random pause before the second attempt, 20 ms by default, and before any, 0.5 seconds.
+    /// Limits the random backoff before the first retry, 20 ms by default, and before any retry, 0.5 seconds.
     pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
         (self.settings.first_pause, self.settings.longest_pause) = (first, longest);
         self
@@ -200,7 +200,7 @@ impl Client {
         Self { settings: Settings { timeout, attempt_timeout, ..self.settings }, ..self.clone() }
     }
 
-    /// Returns how the cluster stands, as one of its nodes sees it.
+    /// Returns the status of the cluster, as one of its nodes sees it.
     pub async fn status(&self) -> Result<StatusResponse, Error> {
         let mut attempts = self.attempts(true, Duration::ZERO);
         loop {
@@ -264,7 +264,7 @@ impl Client {
         Attempts::new(self.settings, only_reads, waits)
     }
 
-    /// Waits until the next attempt. Returns what to tell if there is none.
+    /// Waits until the next attempt. Returns the error to report if there is none.
     pub(crate) async fn pause(
         &self,
         attempts: &mut Attempts,
@@ -278,7 +278,7 @@ impl Client {
         attempts.pause(error, runs_once).await
     }
 
-    /// Returns whom to ask: the leader, as far as anybody who answers knows it.
+    /// Returns the node to ask: the leader, as far as anybody who answers knows it.
     pub(crate) async fn find(&self, attempts: &Attempts) -> String {
         if let Some(target) = self.routes().target() {
             return target;

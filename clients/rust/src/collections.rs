@@ -1,4 +1,4 @@
-//! What a client does with hashes, lists and sets. One that loses its last element is gone.
+//! The client's methods for hashes, lists and sets. A collection is deleted with its last element.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,7 +19,7 @@ use crate::{
 
 /// Hashes.
 impl Client {
-    /// Sets fields of a hash in one step and returns how many are new.
+    /// Sets fields of a hash atomically and returns how many are new.
     pub fn hash_set<F: Into<Vec<u8>>, V: Into<Vec<u8>>>(
         &self,
         key: impl Into<Vec<u8>>,
@@ -45,7 +45,7 @@ impl Client {
         self.call(self.hash_get_request(key, [field]), |response| values(response.lookups).pop().flatten())
     }
 
-    /// Returns the values of several fields, read in one step.
+    /// Returns the values of several fields, read atomically.
     pub fn hash_get_many(
         &self,
         key: impl Into<Vec<u8>>,
@@ -63,13 +63,13 @@ impl Client {
         kv::HashGetRequest { database: self.database, key: encoded(key), fields, ..Default::default() }
     }
 
-    /// Returns all fields of a hash, read in one step.
+    /// Returns all fields of a hash, read atomically.
     pub fn hash_get_all(&self, key: impl Into<Vec<u8>>) -> Of<kv::HashGetAllRequest, HashMap<Bytes, Bytes>> {
         let request = kv::HashGetAllRequest { database: self.database, key: encoded(key), ..Default::default() };
         self.call(request, |response| response.entries.into_iter().map(|entry| (entry.field, entry.value)).collect())
     }
 
-    /// Removes fields in one step and returns how many there were.
+    /// Removes fields atomically and returns how many were removed.
     pub fn hash_delete(
         &self,
         key: impl Into<Vec<u8>>,
@@ -81,7 +81,7 @@ impl Client {
         self.call(request, |response| response.deleted)
     }
 
-    /// Adds to the integer in a field, 0 without one, and returns the sum.
+    /// Adds to the integer in a field, which is 0 if missing, and returns the sum.
     pub fn hash_increment(
         &self,
         key: impl Into<Vec<u8>>,
@@ -107,7 +107,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::HashSetRequest, R, T> {
-    /// Sets the field, which has to be one, only if it does not exist.
+    /// Sets the field only if it does not exist; pass exactly one.
     pub fn if_absent(mut self) -> Self {
         self.request.if_absent = true;
         self
@@ -116,7 +116,7 @@ impl<R, T> Call<kv::HashSetRequest, R, T> {
 
 /// Lists. What is pushed and popped without naming an end makes a queue: in at the tail, out at the head.
 impl Client {
-    /// Puts values at the tail of a list, one after the other, and returns how long it is then.
+    /// Pushes values onto the tail of a list, in order, and returns its new length.
     pub fn list_push(
         &self,
         key: impl Into<Vec<u8>>,
@@ -147,7 +147,7 @@ impl Client {
         self.call(request, |response| response.value)
     }
 
-    /// Returns the values from one position to another, that one included; -1 is the last.
+    /// Returns the values between two indexes, inclusive; -1 is the last.
     pub fn list_range(&self, key: impl Into<Vec<u8>>, start: i64, stop: i64) -> Of<kv::ListRangeRequest, Vec<Bytes>> {
         let request = kv::ListRangeRequest {
             database: self.database,
@@ -165,7 +165,7 @@ impl Client {
         self.call(request, |response| response.length)
     }
 
-    /// Removes all values but those from one position to another.
+    /// Removes all values but those between two indexes, inclusive.
     pub fn list_trim(&self, key: impl Into<Vec<u8>>, start: i64, stop: i64) -> Of<kv::ListTrimRequest, ()> {
         let request = kv::ListTrimRequest {
             database: self.database,
@@ -179,7 +179,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::ListPushRequest, R, T> {
-    /// Puts the values at another end than the tail.
+    /// Chooses the end to push onto; the tail by default.
     pub fn end(mut self, end: ListEnd) -> Self {
         self.request.set_end(end);
         self
@@ -192,11 +192,11 @@ impl<R, T> Call<kv::ListPushRequest, R, T> {
     }
 }
 
-/// Has a call wait for something to take.
+/// Makes a pop block until there is an element.
 macro_rules! waits {
     ($($request:ident)*) => {$(
         impl<R, T> Call<kv::$request, R, T> {
-            /// Waits so long if there is nothing. Such a call is not repeated when its outcome is unknown.
+            /// Waits up to the given time if there is nothing. Such a call is not retried if its outcome is unknown.
             pub fn wait(mut self, time: Duration) -> Self {
                 self.request.wait = Some(duration(time));
                 self.waits = time;
@@ -210,13 +210,13 @@ macro_rules! waits {
 waits!(ListPopRequest ListMoveRequest SortedSetPopRequest);
 
 impl<R, T> Call<kv::ListPopRequest, R, T> {
-    /// Takes from another end than the head.
+    /// Chooses the end to pop from; the head by default.
     pub fn end(mut self, end: ListEnd) -> Self {
         self.request.set_end(end);
         self
     }
 
-    /// Takes up to so many values.
+    /// Takes up to the given number of values.
     pub fn count(mut self, count: u32) -> Self {
         self.request.count = count;
         self
@@ -224,7 +224,7 @@ impl<R, T> Call<kv::ListPopRequest, R, T> {
 }
 
 impl<R, T> Call<kv::ListMoveRequest, R, T> {
-    /// Takes from one end and puts at another than from the head to the tail.
+    /// Chooses both ends; by default the value moves from the head to the tail.
     pub fn ends(mut self, source: ListEnd, destination: ListEnd) -> Self {
         self.request.set_source_end(source);
         self.request.set_destination_end(destination);
@@ -234,7 +234,7 @@ impl<R, T> Call<kv::ListMoveRequest, R, T> {
 
 /// Sets.
 impl Client {
-    /// Adds members to a set in one step and returns how many are new.
+    /// Adds members to a set atomically and returns how many are new.
     pub fn set_add(
         &self,
         key: impl Into<Vec<u8>>,
@@ -245,7 +245,7 @@ impl Client {
         self.call(request, |response| response.added)
     }
 
-    /// Removes members of a set in one step and returns how many there were.
+    /// Removes members of a set atomically and returns how many were removed.
     pub fn set_remove(
         &self,
         key: impl Into<Vec<u8>>,
@@ -257,7 +257,7 @@ impl Client {
         self.call(request, |response| response.removed)
     }
 
-    /// Tells of each member whether it is in the set.
+    /// Returns for each member whether it is in the set.
     pub fn set_contains(
         &self,
         key: impl Into<Vec<u8>>,
@@ -269,7 +269,7 @@ impl Client {
         self.call(request, |response| response.contained)
     }
 
-    /// Returns all members of a set, read in one step.
+    /// Returns all members of a set, read atomically.
     pub fn set_members(&self, key: impl Into<Vec<u8>>) -> Of<kv::SetMembersRequest, HashSet<Bytes>> {
         let request = kv::SetMembersRequest { database: self.database, key: encoded(key), ..Default::default() };
         self.call(request, |response| response.members.into_iter().collect())
@@ -288,7 +288,7 @@ impl Client {
         self.call(request, |response| response.members.into_iter().collect())
     }
 
-    /// Returns the union of sets, their intersection, or what the first has and no other.
+    /// Returns the union of sets, their intersection, or their difference.
     pub fn set_combine(
         &self,
         operation: SetOperation,
@@ -299,7 +299,7 @@ impl Client {
         Call { repetition: Repetition::Reads, ..call }
     }
 
-    /// Stores at a key what [`set_combine`](Self::set_combine) returns, and returns how many members that are.
+    /// Stores at a key what [`set_combine`](Self::set_combine) returns, and returns its number of members.
     pub fn set_store(
         &self,
         destination: impl Into<Vec<u8>>,

@@ -102,11 +102,11 @@ pub enum Value {
     Status(String),
     /// Bytes: the most common reply.
     Bytes(Bytes),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
     /// A floating-point number.
     Double(f64),
-    /// A truth value.
+    /// A boolean.
     Boolean(bool),
     /// Values in order.
     Array(Vec<Value>),
@@ -119,7 +119,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Returns the number, if the reply is a whole one.
+    /// Returns the number, if the reply is an integer.
     pub fn integer(&self) -> Option<i64> {
         if let Self::Integer(number) = self { Some(*number) } else { None }
     }

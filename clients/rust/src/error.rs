@@ -1,4 +1,4 @@
-//! What calls fail with, sorted by what the caller may conclude.
+//! What calls fail with, classified by whether the request was applied.
 //!
 //! An error that is not known to be harmless is [`Error::OutcomeUnknown`].
 
@@ -16,37 +16,37 @@ const DOMAIN: &str = "redan";
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The request is wrong: the same one fails again.
+    /// The request is invalid, so a retry fails too.
     Request(Box<Failure>),
     /// The password is wrong or missing.
     Authentication(Box<Failure>),
-    /// The changes that a watch has to go on with are no longer kept: the keys have to be read anew.
+    /// The changes that a watch has to go on with are no longer kept: the keys have to be read again.
     Compacted(Box<Failure>),
     /// The lease has ended: others may have what was held by it.
     LeaseLost(Box<Failure>),
     /// Another lease holds the lock.
     LockHeld(Box<Failure>),
-    /// Nothing was done, and nothing will happen later.
+    /// The request was not applied, and never will be.
     NotApplied(Box<Failure>),
-    /// The write may or may not be applied, or may still be.
+    /// The write may have been applied, or may still be applied later.
     OutcomeUnknown(Box<Failure>),
 }
 
-/// What is known of an error.
+/// The details of an error.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
     /// The canonical status code, such as `Aborted`.
     pub code: Code,
-    /// Why, such as `WRONG_TYPE`; empty if no node said so.
+    /// The reason, such as `WRONG_TYPE`; empty if the error is not from a node.
     pub reason: String,
-    /// Text for people.
+    /// The human-readable text.
     pub message: String,
-    /// What else the node said, such as `prefix`, the first word of the error that a Redis client would see.
+    /// Further details from the node, such as `prefix`, the first word of the error that a Redis client would see.
     pub metadata: HashMap<String, String>,
 }
 
 impl Error {
-    /// Returns what may be concluded: `Rejected`, `NotApplied` or `Unknown`.
+    /// Returns the outcome: `Rejected`, `NotApplied` or `Unknown`.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::NotApplied(_) => Outcome::NotApplied,
@@ -65,7 +65,7 @@ impl Error {
         &self.failure().reason
     }
 
-    /// Returns all that is known.
+    /// Returns the details.
     pub fn failure(&self) -> &Failure {
         match self {
             Self::Request(failure)

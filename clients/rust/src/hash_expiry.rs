@@ -1,4 +1,4 @@
-//! What a client does with hash fields that expire.
+//! The client's methods for hash fields that expire.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// Hash fields that expire.
 impl Client {
-    /// Lets fields expire after a while. Returns for each field whether it will.
+    /// Sets the TTL of fields. Returns for each field whether it was set.
     pub fn hash_expire(
         &self,
         key: impl Into<Vec<u8>>,
@@ -27,7 +27,7 @@ impl Client {
         self.hash_expire_request(key, fields, hash_expire_request::Expiry::Ttl(duration(after)))
     }
 
-    /// Lets fields expire at a time. Returns for each field whether it will.
+    /// Sets the expiry time of fields. Returns for each field whether it was set.
     pub fn hash_expire_at(
         &self,
         key: impl Into<Vec<u8>>,
@@ -37,7 +37,7 @@ impl Client {
         self.hash_expire_request(key, fields, hash_expire_request::Expiry::ExpireAt(at.into()))
     }
 
-    /// Removes the deadlines of fields. Returns for each field whether it had one.
+    /// Removes the expiry times of fields. Returns for each field whether it had one.
     pub fn hash_persist(
         &self,
         key: impl Into<Vec<u8>>,
@@ -62,7 +62,7 @@ impl Client {
         self.call(request, |response| response.applied)
     }
 
-    /// Returns how long fields still live; [`Ttl::NoKey`] for one that does not exist.
+    /// Returns the TTLs of fields; [`Ttl::NoKey`] for one that does not exist.
     pub fn hash_ttl(
         &self,
         key: impl Into<Vec<u8>>,
@@ -80,7 +80,7 @@ impl Client {
         })
     }
 
-    /// Sets fields and their deadline in one step, and returns whether it did. It needs one of `.ttl(…)`,
+    /// Sets fields and their expiry time atomically, and returns whether it did. It needs one of `.ttl(…)`,
     /// `.expire_at(…)` and `.keep_ttl()`.
     pub fn hash_set_with_expiry<F: Into<Vec<u8>>, V: Into<Vec<u8>>>(
         &self,
@@ -98,8 +98,7 @@ impl Client {
         self.call(request, |response| response.applied)
     }
 
-    /// Returns the values of fields, and in the same step lets them expire after a while. `None` removes their
-    /// deadlines.
+    /// Returns the values of fields, and atomically sets their TTL. `None` removes their expiry times.
     pub fn hash_get_and_expire(
         &self,
         key: impl Into<Vec<u8>>,
@@ -131,7 +130,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::HashExpireRequest, R, T> {
-    /// Changes only the fields whose present deadline meets a condition.
+    /// Changes only the fields whose current expiry time meets a condition.
     pub fn only(mut self, condition: ExpireCondition) -> Self {
         self.request.set_condition(condition);
         self
@@ -139,19 +138,19 @@ impl<R, T> Call<kv::HashExpireRequest, R, T> {
 }
 
 impl<R, T> Call<kv::HashSetWithExpiryRequest, R, T> {
-    /// Lets the fields expire after a while.
+    /// Sets the TTL of the fields.
     pub fn ttl(mut self, after: Duration) -> Self {
         self.request.expiry = Some(hash_set_with_expiry_request::Expiry::Ttl(duration(after)));
         self
     }
 
-    /// Lets the fields expire at a time.
+    /// Sets the expiry time of the fields.
     pub fn expire_at(mut self, at: SystemTime) -> Self {
         self.request.expiry = Some(hash_set_with_expiry_request::Expiry::ExpireAt(at.into()));
         self
     }
 
-    /// Lets each field keep its deadline.
+    /// Keeps the expiry time of each field.
     pub fn keep_ttl(mut self) -> Self {
         self.request.expiry = Some(hash_set_with_expiry_request::Expiry::KeepTtl(true));
         self

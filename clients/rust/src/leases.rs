@@ -1,9 +1,9 @@
 //! Leases and locks.
 //!
-//! A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with it, and locks. It is
-//! kept alive by a task beside the program. If no node can be reached for too long, or the program stood still, it is
-//! lost: others may hold the locks then. It is said to be lost no later than it ends, as far as this machine's clock is
-//! right about seconds.
+//! A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with it, and locks. It
+//! is kept alive by a task beside the program. If no node can be reached for too long, or the program was paused, it is
+//! lost: others may hold the locks then. It is reported as lost no later than it ends, provided that this machine's
+//! clock runs at the right rate.
 
 use std::{
     future::{Future, IntoFuture},
@@ -33,9 +33,9 @@ use crate::{
 /// One call waits so long for a lock; the next goes on.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
-/// A deadline that keys and locks share, put off until this is closed or dropped: then they are gone.
+/// A TTL that keys and locks share, renewed until this is closed or dropped: then they are gone.
 ///
-/// Should the program end or be cut off, they are gone when the time to live has passed.
+/// If the program ends or loses its connection, they expire after the TTL.
 #[must_use = "a lease ends when it is dropped"]
 #[derive(Debug)]
 pub struct Lease {
@@ -48,12 +48,12 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns its number, which `lease` of a write takes.
+    /// Returns its id, which `lease` of a write takes.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Tells whether it has ended, or may have.
+    /// Returns whether it has ended, or may have.
     pub fn is_lost(&self) -> bool {
         *self.ends.borrow() <= Instant::now()
     }
@@ -76,7 +76,7 @@ impl Lease {
     }
 }
 
-/// Keeps a lease alive until its owner lets go of it, and ends it then.
+/// Keeps a lease alive until its owner releases it, and ends it then.
 async fn keep_alive(
     client: Client,
     id: u64,
@@ -148,7 +148,7 @@ impl Client {
         Ok(Lease { id, ends: until, open, task })
     }
 
-    /// Takes a lock, which one program at a time holds, and waits for it as long as it takes.
+    /// Takes a lock, which only one program can hold at a time, and waits for it indefinitely.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -177,13 +177,13 @@ pub struct Locking {
 }
 
 impl Locking {
-    /// Says after how long the next one gets the lock if this program is cut off; 10 seconds by default.
+    /// Sets how long the lock outlives this program's connection; 10 seconds by default.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Waits at most so long: then the error is [`Error::LockHeld`].
+    /// Waits at most the given time: then the error is [`Error::LockHeld`].
     pub fn wait(mut self, time: Duration) -> Self {
         self.wait = Some(time);
         self
@@ -223,8 +223,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Returns the number that is greater than that of every holder before. What the lock protects can refuse who comes
-    /// with a smaller one, as [`expect_lock`](crate::Transaction::expect_lock) does.
+    /// Returns the fencing token, which is greater than that of every earlier holder. A resource can reject a smaller
+    /// one, as [`expect_lock`](crate::Transaction::expect_lock) does.
     pub fn token(&self) -> u64 {
         self.token
     }
@@ -234,28 +234,28 @@ impl Lock {
         &self.lease
     }
 
-    /// Tells whether another one may hold it.
+    /// Returns whether another program may hold it.
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost()
     }
 
-    /// Waits until another one may hold it.
+    /// Waits until another program may hold it.
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
 
-    /// Lets go of it. Returns [`Error::LeaseLost`] if it was lost before.
+    /// Releases it. Returns [`Error::LeaseLost`] if it was lost before.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await
     }
 }
 
-/// How a lease stands.
+/// The state of a lease.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseInfo {
-    /// How long it still lives unless it is kept alive.
+    /// The time left unless it is renewed.
     pub remaining: Duration,
-    /// How long it lives after it was kept alive.
+    /// Its TTL after a renewal.
     pub ttl: Duration,
     /// Its keys.
     pub keys: Vec<KeyPlace>,
@@ -263,7 +263,7 @@ pub struct LeaseInfo {
     pub locks: Vec<Bytes>,
 }
 
-/// How a lock stands.
+/// The state of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockInfo {
     /// The lease that holds it; 0 if nobody does.
@@ -276,13 +276,13 @@ pub struct LockInfo {
 
 /// Leases and locks by single calls, for who keeps leases alive in another way.
 impl Client {
-    /// Makes a lease and returns its number and how long it lives.
+    /// Makes a lease and returns its id and how long it lives.
     pub fn grant_lease(&self, ttl: Duration) -> Of<kv::LeaseGrantRequest, (u64, Duration)> {
         let request = kv::LeaseGrantRequest { ttl: Some(duration(ttl)), ..Default::default() };
         self.call(request, |response| (response.lease_id, time(response.ttl)))
     }
 
-    /// Puts off the end of a lease and returns how long it lives from then on.
+    /// Renews a lease and returns its TTL.
     pub fn keep_alive(&self, lease_id: u64) -> Of<kv::LeaseKeepAliveRequest, Duration> {
         self.call(kv::LeaseKeepAliveRequest { lease_id }, |response| time(response.ttl))
     }
@@ -292,7 +292,7 @@ impl Client {
         self.call(kv::LeaseRevokeRequest { lease_id, ..Default::default() }, |response| response.deleted)
     }
 
-    /// Tells how a lease stands.
+    /// Returns the state of a lease.
     pub fn get_lease(&self, lease_id: u64) -> Of<kv::LeaseGetRequest, LeaseInfo> {
         let request = kv::LeaseGetRequest { lease_id, with_attached: true, ..Default::default() };
         self.call(request, |response| LeaseInfo {
@@ -303,7 +303,7 @@ impl Client {
         })
     }
 
-    /// Lists the numbers of all leases, in the order in which they were made.
+    /// Lists the ids of all leases, in the order of their creation.
     pub fn list_leases(&self) -> Pages<kv::LeaseListRequest> {
         Pages::new(self, kv::LeaseListRequest::default())
     }
@@ -314,12 +314,12 @@ impl Client {
         self.call(request, |response| response.acquired.then_some(response.token))
     }
 
-    /// Lets go of a lock and tells whether the lease held it.
+    /// Releases a lock and returns whether the lease held it.
     pub fn release_lock(&self, name: impl Into<Vec<u8>>, lease_id: u64) -> Of<kv::UnlockRequest, bool> {
         self.call(kv::UnlockRequest { name: encoded(name), lease_id }, |response| response.released)
     }
 
-    /// Tells who holds a lock and how many wait for it.
+    /// Returns who holds a lock and how many wait for it.
     pub fn get_lock(&self, name: impl Into<Vec<u8>>) -> Of<kv::LockGetRequest, LockInfo> {
         let request = kv::LockGetRequest { name: encoded(name), ..Default::default() };
         self.call(request, |response| LockInfo {
@@ -331,7 +331,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::LockRequest, R, T> {
-    /// Waits so long for the lock. The lease has to be kept alive meanwhile.
+    /// Waits up to the given time for the lock. The lease has to be kept alive meanwhile.
     pub fn wait(mut self, time: Duration) -> Self {
         self.request.wait = (!time.is_zero()).then(|| duration(time));
         self.waits = time;

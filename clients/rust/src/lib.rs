@@ -1,7 +1,7 @@
 //! The client of the key-value service Redan.
 //!
-//! It asks the leader, which it finds by itself, and repeats what is safe: reads, what the cluster says it did not do, and
-//! writes whose outcome is unknown, since each write carries a request id and runs once however often it arrives.
+//! It finds the leader, and retries what is safe: reads, requests that were not applied, and writes with an unknown
+//! outcome, because each write carries a request id and is applied only once.
 //!
 //! Keys and values are bytes: `&str`, `String`, `&[u8]`, `Vec<u8>` and [`Bytes`] are taken alike, and [`Bytes`] returned.
 //! A method returns a [`Call`], whose options come before the `.await` that makes it.

@@ -29,7 +29,7 @@ const PAGE_ITEMS_MAX: usize = 10_000;
 pub struct Pages<Q: Paged> {
     client: Client,
     request: Q,
-    /// At most so many items.
+    /// At most the given number of items.
     limit: usize,
     reading: Option<BoxStream<'static, Result<Q::Item, Error>>>,
 }
@@ -59,13 +59,13 @@ impl<Q: Paged> Pages<Q> {
         self
     }
 
-    /// Ends after so many items.
+    /// Stops after the given number of items.
     pub fn limit(mut self, limit: usize) -> Self {
         self.limit = limit;
         self.having(|request| request.want(limit))
     }
 
-    /// Says how fresh the answers must be, if not as the nodes are set.
+    /// Overrides the nodes' read mode.
     pub fn read_mode(self, mode: ReadMode) -> Self {
         self.having(|request| *request.mode() = mode.into())
     }

@@ -30,7 +30,7 @@ const BYTES_PER_MESSAGE: usize = 512 << 10;
 /// What one attempt has time for also on a slow machine. The next stream follows at once.
 const MESSAGES_PER_STREAM: usize = 20;
 
-/// Commands that are sent together when this is awaited, by far the fastest way in.
+/// Commands that are sent together when this is awaited, which is by far the fastest way to send many.
 ///
 /// A pipeline is not atomic. Its commands run in order; one that the cluster refused or lost is sent again, and may then
 /// run after those behind it.
@@ -49,7 +49,7 @@ struct Queued {
 }
 
 impl Queued {
-    /// Tells whether running the command twice is the same as once.
+    /// Returns whether running the command twice is the same as once.
     fn runs_once(&self) -> bool {
         self.repetition == Repetition::Reads || !self.command.request_id.is_empty()
     }
@@ -89,23 +89,23 @@ impl Pipeline {
         self
     }
 
-    /// Says how fresh the answers to reads must be, if not as the nodes are set. Where it also writes this has no effect.
+    /// Overrides the nodes' read mode. This has no effect on a pipeline with writes.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         self.read_mode = mode;
         self
     }
 
-    /// Tells how many commands wait to be sent.
+    /// Returns how many commands wait to be sent.
     pub fn len(&self) -> usize {
         self.queued.len()
     }
 
-    /// Tells whether there is none.
+    /// Returns whether there is none.
     pub fn is_empty(&self) -> bool {
         self.queued.is_empty()
     }
 
-    /// Sends all commands and returns what became of each, in order.
+    /// Sends all commands and returns the result of each, in order.
     pub async fn results(self) -> Vec<Result<Value, Error>> {
         let client = self.client;
         let mut batches = Batches::new(self.queued, client.database, self.read_mode);
@@ -141,8 +141,8 @@ impl IntoFuture for Pipeline {
     type Output = Result<Vec<Value>, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Sends all commands and returns their replies in order, or the error of the first that failed: the others ran
-    /// nevertheless. [`results`](Pipeline::results) tells of each.
+    /// Sends all commands and returns their replies in order, or the error of the first that failed: the others still
+    /// ran. [`results`](Pipeline::results) tells of each.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move { self.results().await.into_iter().collect() })
     }
@@ -205,7 +205,7 @@ impl Batches {
         }
     }
 
-    /// Tells whether all that has no result may be sent again.
+    /// Returns whether all that has no result may be sent again.
     fn runs_once(&self) -> bool {
         self.waiting.iter().all(|position| self.queued[*position].runs_once())
     }

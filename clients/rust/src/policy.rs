@@ -1,8 +1,8 @@
-//! What is repeated, when and for how long.
+//! What is retried, when and for how long.
 //!
-//! A call is repeated only if nothing was done, or if doing it twice is the same as once. It ends within its time limit,
-//! with the last error that it met. Once an attempt had an unknown outcome, no later refusal makes it "not applied". The
-//! pause before an attempt is random, up to a bound that doubles and has a limit ("full jitter").
+//! A call is retried only if nothing was done, or if doing it twice is the same as once. It ends within its time limit,
+//! with the last error that it met. Once an attempt had an unknown outcome, no later refusal makes it "not applied".
+//! The pause before an attempt is random, up to a bound that doubles and has a limit ("full jitter").
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -34,16 +34,16 @@ const LASTING: [&str; 3] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AF
 /// attempt came to the same. Any other refusal may precede the look at the request id, and tells nothing of that attempt.
 const FIRST_ANSWER: [&str; 5] = ["WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"];
 
-/// How long and how often.
+/// Timeouts and backoff.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    /// For a call, with all of its attempts.
+    /// For a call, including its retries.
     pub timeout: Duration,
-    /// For one attempt: a node that hangs is left after that, and after a third of it when asked who leads.
+    /// For one attempt: the client then tries another node. Asking for the leader gets a third of that.
     pub attempt_timeout: Duration,
-    /// At most, before the second attempt; an election takes some tenths of a second.
+    /// The longest backoff before the first retry.
     pub first_pause: Duration,
-    /// At most, before any attempt.
+    /// The longest backoff before any retry.
     pub longest_pause: Duration,
 }
 
@@ -76,17 +76,17 @@ pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(0_u8)
 }
 
-/// Tells whether a call without details ended because the node, or the way to it, broke.
+/// Returns whether a call without details ended because the node, or the way to it, broke.
 fn is_lost(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal | Code::Unknown)
 }
 
-/// Tells whether another node should be asked next.
+/// Returns whether another node should be asked next.
 pub(crate) fn is_node_at_fault(error: &Error) -> bool {
     NODE_AT_FAULT.contains(&error.reason()) || (error.reason().is_empty() && is_lost(error.code()))
 }
 
-/// Tells whether a request that failed may be repeated; `runs_once` says that twice is the same as once.
+/// Returns whether a request that failed may be retried; `runs_once` says that twice is the same as once.
 pub(crate) fn is_safe(error: &Error, runs_once: bool) -> bool {
     match error.outcome() {
         _ if LASTING.contains(&error.reason()) => false,
@@ -96,7 +96,7 @@ pub(crate) fn is_safe(error: &Error, runs_once: bool) -> bool {
     }
 }
 
-/// Returns what to tell of a request that failed, after an attempt of unknown outcome, if there was one.
+/// Returns the error to report for a request that failed, after an attempt of unknown outcome, if there was one.
 pub(crate) fn after_unknown(unknown: Option<&Error>, error: Error) -> Error {
     let Some(unknown) = unknown else { return error };
     if error.outcome() == Outcome::Unknown || FIRST_ANSWER.contains(&error.reason()) {
@@ -107,7 +107,7 @@ pub(crate) fn after_unknown(unknown: Option<&Error>, error: Error) -> Error {
     Error::OutcomeUnknown(Box::new(Failure { message, ..first.clone() }))
 }
 
-/// Returns what to tell of a request that only reads: nothing was done, whatever became of the call.
+/// Returns the error to report for a request that only reads: nothing was done, whatever became of the call.
 pub(crate) fn of_read(error: Error) -> Error {
     match error {
         Error::OutcomeUnknown(failure) => Error::NotApplied(failure),
@@ -142,7 +142,7 @@ impl Attempts {
         self.settings.attempt_timeout.min(left).max(Duration::from_millis(1))
     }
 
-    /// Waits until the next attempt. Returns what to tell if there is none.
+    /// Waits until the next attempt. Returns the error to report if there is none.
     pub async fn pause(&mut self, error: Error, runs_once: bool) -> Result<(), Error> {
         let is_safe = is_safe(&error, runs_once);
         let is_unknown = error.outcome() == Outcome::Unknown;

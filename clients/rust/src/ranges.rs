@@ -1,4 +1,4 @@
-//! What a client does with keys in their order: ranges and prefixes, and strings that are as expected.
+//! The client's methods for ranges, prefixes and compare-and-swap.
 
 use std::ops::{Range, RangeFrom, RangeFull, RangeInclusive, RangeTo};
 
@@ -13,7 +13,7 @@ use crate::{
     stubs::kv::{self, KeyRange, delete_range_request, range_request, watch_request},
 };
 
-/// Keys in the order of their bytes: a prefix, or a range such as `"a".."c"`, `"a"..` or `..`.
+/// Keys in byte order: a prefix, or a range such as `"a".."c"`, `"a"..` or `..`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Keys(Which);
 
@@ -101,7 +101,7 @@ impl<K: Into<Vec<u8>>> From<RangeInclusive<K>> for Keys {
     }
 }
 
-/// What became of a [`compare_and_swap`](Client::compare_and_swap).
+/// The result of a [`compare_and_swap`](Client::compare_and_swap).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
     /// Whether the key was as expected, so that it was changed.
@@ -111,8 +111,7 @@ pub struct Swap {
 }
 
 impl Client {
-    /// Lists keys in the order of their bytes, with their strings. A key that is there from the beginning to the end is
-    /// listed exactly once.
+    /// Lists keys in byte order, with their strings. A key that exists throughout the iteration is listed exactly once.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -131,7 +130,8 @@ impl Client {
         Pages::new(self, kv::RangeRequest { database: self.database, keys: Some(keys), ..Default::default() })
     }
 
-    /// Removes the keys of a range, of any type, in one step and returns how many there were. These may be 100,000.
+    /// Removes the keys of a range, of any type atomically and returns how many were removed. A range may have up to
+    /// 100,000 keys.
     pub fn delete_range(&self, keys: impl Into<Keys>) -> Of<kv::DeleteRangeRequest, u64> {
         use delete_range_request::Keys;
         let keys = keys.into().several().map_or_else(Keys::Range, Keys::Prefix);
@@ -139,8 +139,8 @@ impl Client {
         self.call(request, |response| response.deleted)
     }
 
-    /// Stores a string if the expected one is there, in one step. Expecting `None` means that the key must not exist, and
-    /// the value `None` removes it.
+    /// Stores a string atomically if the key has the expected value. Expecting `None` means that the key must not
+    /// exist, and the value `None` removes it.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -183,7 +183,7 @@ impl Pages<kv::RangeRequest> {
 }
 
 impl<R, T> Call<kv::DeleteRangeRequest, R, T> {
-    /// Removes at most so many keys, the first ones.
+    /// Removes at most the given number of keys, from the start.
     pub fn limit(mut self, limit: u32) -> Self {
         self.request.limit = limit;
         self

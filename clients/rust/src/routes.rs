@@ -44,12 +44,12 @@ impl Routes {
         Ok(Self { given, members: Vec::new(), avoided: HashMap::new(), target: None, term: 0 })
     }
 
-    /// Returns whom to ask, if that need not be found out first.
+    /// Returns the node to ask, if that need not be found out first.
     pub fn target(&self) -> Option<String> {
         self.target.clone()
     }
 
-    /// Returns whom to ask who leads, in order: those that failed of late come last, the latest at the end.
+    /// Returns the nodes to ask for the leader, with those that failed recently last.
     pub fn candidates(&self, now: Instant) -> Vec<String> {
         let new = self.members.iter().filter(|member| !self.given.contains(member));
         let mut known: Vec<String> = self.given.iter().chain(new).cloned().collect();
@@ -65,7 +65,7 @@ impl Routes {
         }
     }
 
-    /// Notes what the node at an address said of the cluster, and returns whom to ask.
+    /// Notes what the node at an address said of the cluster, and returns the node to ask.
     pub fn learned(&mut self, address: &str, status: &StatusResponse, now: Instant) -> String {
         let reachable = status.members.iter().filter(|member| !member.grpc_address.is_empty());
         self.members = reachable.clone().map(|member| member.grpc_address.clone()).collect();

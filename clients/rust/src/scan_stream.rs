@@ -1,4 +1,4 @@
-//! All keys as one stream of the server, which goes on at any node when it breaks.
+//! All keys as one stream of the server, which resumes on any node if it breaks.
 
 use std::{
     fmt,
@@ -31,7 +31,7 @@ pub struct ScanStream {
 impl Client {
     /// Returns what [`scan`](Self::scan) returns, from one stream instead of a call for each page.
     ///
-    /// A stream that breaks goes on at any node behind its last response. The time limit of a call counts from such a break.
+    /// A broken stream resumes on any node after its last response. The time limit of a call counts from such a break.
     pub fn scan_stream(&self, pattern: impl Into<Vec<u8>>) -> ScanStream {
         let request = ScanStreamRequest { database: self.database, r#match: encoded(pattern), ..Default::default() };
         ScanStream { client: self.clone(), request, reading: None }
@@ -51,7 +51,7 @@ impl ScanStream {
         self
     }
 
-    /// Says how fresh the answers must be, if not as the nodes are set.
+    /// Overrides the nodes' read mode.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         self.request.set_read_mode(mode);
         self

@@ -1,4 +1,4 @@
-//! What a client does with sorted sets.
+//! The client's methods for sorted sets.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -27,7 +27,7 @@ enum Within {
 }
 
 impl Members {
-    /// Those from one place to another, that one included; -1 is the last.
+    /// The members between two ranks, inclusive; -1 is the last.
     pub fn ranks(start: i64, stop: i64) -> Self {
         Self(Within::Rank(RankRange { start, stop: Some(stop) }))
     }
@@ -57,7 +57,7 @@ fn bound<T>(bound: Bound<T>) -> (Option<T>, bool) {
 }
 
 impl Client {
-    /// Gives members their scores in one step and returns how many are new or have another score.
+    /// Sets the scores of members atomically and returns how many were added or changed.
     pub fn sorted_set_add<M: Into<Vec<u8>>>(
         &self,
         key: impl Into<Vec<u8>>,
@@ -73,7 +73,7 @@ impl Client {
         self.call(request, |response| response.changed)
     }
 
-    /// Adds to the score of a member, 0 without one, and returns the sum.
+    /// Adds to the score of a member, which is 0 if missing, and returns the sum.
     pub fn sorted_set_increment(
         &self,
         key: impl Into<Vec<u8>>,
@@ -90,7 +90,7 @@ impl Client {
         self.call(request, |response| response.score)
     }
 
-    /// Removes members in one step and returns how many there were.
+    /// Removes members atomically and returns how many were removed.
     pub fn sorted_set_remove(
         &self,
         key: impl Into<Vec<u8>>,
@@ -102,7 +102,7 @@ impl Client {
         self.call(request, |response| response.removed)
     }
 
-    /// Removes the members of a range in one step and returns how many there were.
+    /// Removes the members of a range atomically and returns how many were removed.
     pub fn sorted_set_remove_range(
         &self,
         key: impl Into<Vec<u8>>,
@@ -131,7 +131,7 @@ impl Client {
         self.call(request, |response| response.lookups.into_iter().map(|lookup| lookup.score).collect())
     }
 
-    /// Returns at which place a member stands, from 0 and the lowest score.
+    /// Returns the rank of a member, counted from 0 at the lowest score.
     pub fn sorted_set_rank(
         &self,
         key: impl Into<Vec<u8>>,
@@ -179,7 +179,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::SortedSetAddRequest, R, T> {
-    /// Says what must hold of each member.
+    /// Sets the condition for each member.
     pub fn only(mut self, condition: ScoreCondition) -> Self {
         self.request.set_condition(condition);
         self
@@ -195,13 +195,13 @@ impl<R, T> Call<kv::SortedSetRankRequest, R, T> {
 }
 
 impl<R, T> Call<kv::SortedSetRangeRequest, R, T> {
-    /// Begins with the highest; places are counted from there too.
+    /// Begins with the highest; ranks are counted from there too.
     pub fn reverse(mut self) -> Self {
         self.request.reverse = true;
         self
     }
 
-    /// Returns at most so many, after some that are left out. Not for ranks, which say it themselves.
+    /// Sets an offset and the maximum number of results. Not allowed for a range of ranks.
     pub fn limit(mut self, offset: u64, limit: u32) -> Self {
         (self.request.offset, self.request.limit) = (offset, limit);
         self
@@ -228,7 +228,7 @@ impl<R, T> Call<kv::SortedSetPopRequest, R, T> {
         self
     }
 
-    /// Takes up to so many members.
+    /// Takes up to the given number of members.
     pub fn count(mut self, count: u32) -> Self {
         self.request.count = count;
         self

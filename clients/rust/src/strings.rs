@@ -1,4 +1,4 @@
-//! What a client does with keys of any type and with strings.
+//! The client's methods for keys of any type and with strings.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,12 +14,12 @@ use crate::{
 
 pub(crate) type Of<Q, T> = Call<Q, <Q as Method>::Response, T>;
 
-/// How long a key lives.
+/// The TTL of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
     /// There is no such key.
     NoKey,
-    /// It has no deadline.
+    /// It has no expiry time.
     Forever,
     /// It expires after this time.
     Left(Duration),
@@ -32,12 +32,12 @@ impl Client {
         self.call(request, |response| response.value)
     }
 
-    /// Stores a string and tells whether it was stored: not if a condition did not hold.
+    /// Stores a string and returns whether it was stored: not if a condition did not hold.
     pub fn set(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Of<kv::SetRequest, bool> {
         self.call(self.set_request(key, value), |response| response.applied)
     }
 
-    /// Stores a string and returns the one that was there before.
+    /// Stores a string and returns the previous value.
     pub fn swap(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Of<kv::SetRequest, Option<Bytes>> {
         let request = kv::SetRequest { return_previous: true, ..self.set_request(key, value) };
         self.call(request, |response| response.previous)
@@ -47,7 +47,7 @@ impl Client {
         kv::SetRequest { database: self.database, key: encoded(key), value: encoded(value), ..Default::default() }
     }
 
-    /// Removes keys in one step and returns how many there were.
+    /// Removes keys atomically and returns how many were removed.
     pub fn delete(&self, keys: impl IntoIterator<Item = impl Into<Vec<u8>>>) -> Of<kv::DeleteRequest, u64> {
         let request = kv::DeleteRequest { database: self.database, keys: encoded_all(keys), ..Default::default() };
         self.call(request, |response| response.deleted)
@@ -59,7 +59,7 @@ impl Client {
         self.call(request, |response| response.count)
     }
 
-    /// Adds to the integer at a key, 0 without one, and returns the sum.
+    /// Adds to the integer at a key, which is 0 if missing, and returns the sum.
     pub fn increment(&self, key: impl Into<Vec<u8>>, delta: i64) -> Of<kv::IncrementRequest, i64> {
         let request = kv::IncrementRequest {
             database: self.database,
@@ -70,17 +70,17 @@ impl Client {
         self.call(request, |response| response.value)
     }
 
-    /// Lets a key expire after a while and tells whether it will: not without the key.
+    /// Sets the TTL of a key, and returns false if the key does not exist.
     pub fn expire(&self, key: impl Into<Vec<u8>>, after: Duration) -> Of<kv::ExpireRequest, bool> {
         self.expire_request(key, expire_request::Expiry::Ttl(duration(after)))
     }
 
-    /// Lets a key expire at a time and tells whether it will: not without the key.
+    /// Sets the expiry time of a key, and returns false if the key does not exist.
     pub fn expire_at(&self, key: impl Into<Vec<u8>>, at: SystemTime) -> Of<kv::ExpireRequest, bool> {
         self.expire_request(key, expire_request::Expiry::ExpireAt(at.into()))
     }
 
-    /// Takes the deadline of a key away and tells whether there was one.
+    /// Removes the expiry time of a key and returns whether there was one.
     pub fn persist(&self, key: impl Into<Vec<u8>>) -> Of<kv::ExpireRequest, bool> {
         self.expire_request(key, expire_request::Expiry::Persist(true))
     }
@@ -95,7 +95,7 @@ impl Client {
         self.call(request, |response| response.applied)
     }
 
-    /// Tells how long a key still lives.
+    /// Returns the TTL of a key.
     pub fn ttl(&self, key: impl Into<Vec<u8>>) -> Of<kv::TtlRequest, Ttl> {
         let request = kv::TtlRequest { database: self.database, key: encoded(key), ..Default::default() };
         self.call(request, |response| match response.ttl {
@@ -105,7 +105,7 @@ impl Client {
         })
     }
 
-    /// Returns the strings at several keys, read in one step.
+    /// Returns the strings at several keys, read atomically.
     pub fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl Into<Vec<u8>>>,
@@ -114,7 +114,7 @@ impl Client {
         self.call(request, |response| values(response.lookups))
     }
 
-    /// Stores several strings in one step and tells whether they were stored.
+    /// Stores several strings atomically and returns whether they were stored.
     pub fn set_many<K: Into<Vec<u8>>, V: Into<Vec<u8>>>(
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
@@ -124,8 +124,8 @@ impl Client {
         self.call(request, |response| response.applied)
     }
 
-    /// Lists the keys that match a pattern of Redis's glob style, all if it is empty. A key that is there from the
-    /// beginning to the end is listed at least once.
+    /// Lists the keys that match a Redis glob pattern, all if it is empty. A key that exists throughout the iteration
+    /// is listed at least once.
     pub fn scan(&self, pattern: impl Into<Vec<u8>>) -> Pages<kv::ScanRequest> {
         let request = kv::ScanRequest { database: self.database, r#match: encoded(pattern), ..Default::default() };
         Pages::new(self, request)
@@ -165,29 +165,29 @@ impl<R, T> Call<kv::SetRequest, R, T> {
     }
 }
 
-/// Says when a key that is written expires. Without one of these it does not, and an earlier deadline is dropped.
+/// Says when a key that is written expires. Without one of these it does not, and an earlier expiry time is removed.
 macro_rules! expires {
     ($request:ident, $expiry:path) => {
         impl<R, T> Call<kv::$request, R, T> {
-            /// Lets the key expire after a while.
+            /// Sets the TTL of the key.
             pub fn ttl(mut self, after: Duration) -> Self {
                 self.request.expiry = Some(<$expiry>::Ttl(duration(after)));
                 self
             }
 
-            /// Lets the key expire at a time.
+            /// Sets the expiry time of the key.
             pub fn expire_at(mut self, at: SystemTime) -> Self {
                 self.request.expiry = Some(<$expiry>::ExpireAt(at.into()));
                 self
             }
 
-            /// Lets the key expire when it would have without this write.
+            /// Keeps the current expiry time of the key.
             pub fn keep_ttl(mut self) -> Self {
                 self.request.expiry = Some(<$expiry>::KeepTtl(true));
                 self
             }
 
-            /// Lets the key expire with a lease.
+            /// Attaches the key to a lease.
             pub fn lease(mut self, lease_id: u64) -> Self {
                 self.request.expiry = Some(<$expiry>::LeaseId(lease_id));
                 self
@@ -200,7 +200,7 @@ expires!(SetRequest, set_request::Expiry);
 expires!(CompareAndSwapRequest, compare_and_swap_request::Expiry);
 
 impl<R, T> Call<kv::ExpireRequest, R, T> {
-    /// Says what must hold of the present deadline.
+    /// Sets a condition on the current expiry time.
     pub fn only(mut self, condition: ExpireCondition) -> Self {
         self.request.set_condition(condition);
         self

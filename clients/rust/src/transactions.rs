@@ -1,4 +1,4 @@
-//! Commands that run as a whole, depending on what keys hold.
+//! Commands that run atomically, depending on conditions on keys.
 
 use std::{
     future::{Future, IntoFuture},
@@ -14,8 +14,7 @@ use crate::{
     stubs::kv::{self, Compare, CompareResult, TxnRequest, compare::Target},
 };
 
-/// What is expected of keys, and the commands for either case, which run when this is awaited: at one time, with nothing
-/// of others in between.
+/// Conditions on keys, and the commands to run if they hold or fail, which run when this is awaited, atomically.
 ///
 /// ```no_run
 /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -37,12 +36,12 @@ pub struct Transaction {
     only_reads: bool,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransactionResult {
-    /// Whether all was as expected, so that the commands for success ran, and not those for failure.
+    /// Whether all conditions held, so that the commands for success ran, and not those for failure.
     pub succeeded: bool,
-    /// One for each command that ran, in order. If one failed, the others ran nevertheless.
+    /// One for each command that ran, in order. If one failed, the others still ran.
     pub results: Vec<Result<Value, Error>>,
 }
 
@@ -65,7 +64,7 @@ impl Transaction {
         self.expect(key, Target::Value(encoded(value)), result)
     }
 
-    /// Expects that a key exists, of whatever type, or that it does not.
+    /// Expects that a key exists, of any type, or that it does not.
     pub fn expect_exists(self, key: impl Into<Vec<u8>>, exists: bool) -> Self {
         self.expect(key, Target::Exists(exists), CompareResult::Unspecified)
     }
@@ -80,7 +79,7 @@ impl Transaction {
         self.expect(key, Target::Version(version), CompareResult::NotEqual)
     }
 
-    /// Expects that a lock is held with this token: who writes still holds it.
+    /// Expects that a lock is still held with this fencing token.
     pub fn expect_lock(self, name: impl Into<Vec<u8>>, token: u64) -> Self {
         self.expect(name, Target::LockToken(token), CompareResult::Unspecified)
     }
@@ -91,14 +90,14 @@ impl Transaction {
         self
     }
 
-    /// Adds a command to run if all is as expected.
+    /// Adds a command to run if all conditions hold.
     pub fn success(mut self, command: impl Into<Command>) -> Self {
         let command = self.plain(command.into());
         self.request.success.push(command);
         self
     }
 
-    /// Adds a command to run if anything is not.
+    /// Adds a command to run if any condition fails.
     pub fn failure(mut self, command: impl Into<Command>) -> Self {
         let command = self.plain(command.into());
         self.request.failure.push(command);

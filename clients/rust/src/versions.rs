@@ -18,7 +18,7 @@ pub struct Versioned {
     pub r#type: String,
     /// The string, if the key holds one.
     pub value: Option<Bytes>,
-    /// All that a key of another type holds, as HGETALL, LRANGE and their like answer it.
+    /// All that a key of another type holds, as HGETALL, LRANGE and similar commands return it.
     pub collection: Option<Value>,
 }
 
@@ -33,7 +33,7 @@ impl Client {
         })
     }
 
-    /// Returns the version of a key of any type, 0 if it does not exist. Every change makes it greater.
+    /// Returns the version of a key of any type, 0 if it does not exist. Every change increases it.
     pub fn version(&self, key: impl Into<Vec<u8>>) -> Of<GetRequest, u64> {
         self.call(self.version_request(key, Versioning::WithoutContent), |response| response.version)
     }

@@ -1,6 +1,6 @@
 //! Changes of keys as they happen.
 //!
-//! A watch that lost its node goes on at another one where it was: no change is missing and none comes twice.
+//! If its node fails, a watch resumes on another one, without missing or repeating a change.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -40,7 +40,7 @@ pub struct Watch {
 impl Client {
     /// Watches one key, a prefix or a range, from the moment on at which the call returns.
     ///
-    /// Whoever reads the keys after that, and applies the changes to them, has them as they are.
+    /// To keep a copy, read the keys after that and apply the changes.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -61,7 +61,7 @@ impl Client {
 }
 
 impl Watch {
-    /// Tells what keys held before, too.
+    /// Reports the previous values too.
     pub fn with_previous(mut self) -> Self {
         self.request.with_previous = true;
         self
@@ -96,7 +96,7 @@ impl IntoFuture for Watch {
     }
 }
 
-/// A stream of changes. It ends only after [`Error::Compacted`]; after other errors it goes on when it is asked again.
+/// A stream of changes. It ends only after [`Error::Compacted`]; after other errors the next call resumes it.
 ///
 /// [`next`](Self::next) takes one. With `StreamExt` of futures or tokio-stream there is more.
 pub struct Changes {
@@ -125,7 +125,7 @@ impl Changes {
         StreamExt::next(self).await
     }
 
-    /// Returns the place behind the last change that was told, for [`Watch::from`].
+    /// Returns the position after the last reported change, for [`Watch::from`].
     pub fn position(&self) -> WatchPosition {
         self.position
     }
@@ -257,7 +257,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Returns whom to ask: the leader, but if changes are missing there, each other node once.
+    /// Returns the node to ask: the leader, but if changes are missing there, each other node once.
     async fn choose(&mut self, attempts: &Attempts) -> Result<String, Error> {
         if let Some(owner) = self.owners.pop_front() {
             return Ok(owner);

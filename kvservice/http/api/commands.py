@@ -119,7 +119,7 @@ def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
 
 def _check_count(commands: list[Command]) -> None:
     if (count := sum(map(len, commands))) > ARGUMENTS_MAX:
-        raise HttpError(413, "TOO_LARGE", f"The request has {count} arguments, allowed are {ARGUMENTS_MAX}.")
+        raise HttpError(413, "TOO_LARGE", f"The request has {count} arguments; the limit is {ARGUMENTS_MAX}.")
 
 
 def checked(call: Call, args: Args) -> Args:

@@ -49,7 +49,7 @@ def request_id_of(request: Request) -> str:
     """Return the Idempotency-Key, empty if there is none. Raise InvalidField."""
     request_id = request.headers.get(IDEMPOTENCY_KEY, "")
     if not IDEMPOTENCY_KEY_FORM.match(request_id):
-        raise InvalidField(IDEMPOTENCY_KEY, f"allowed are up to {ID_BYTES_MAX} printable ASCII characters")
+        raise InvalidField(IDEMPOTENCY_KEY, f"must have at most {ID_BYTES_MAX} printable ASCII characters")
     return request_id
 
 

@@ -223,7 +223,7 @@ def populate(call: ServerCall, args: Args) -> Pending:
     value_bytes = _not_negative(args[4]) if len(args) > 4 else 0
     limit = call.node.config.value_bytes_max
     if value_bytes > limit:
-        raise RequestError(f"value is {value_bytes} bytes long, allowed are 0..{limit} (value-bytes-max)")
+        raise RequestError(f"value must be at most {limit} bytes long (value-bytes-max), got {value_bytes}")
     step = min(POPULATE_KEYS, max(1, POPULATE_BYTES // max(value_bytes, 1)))
     done = 0
 

@@ -158,11 +158,11 @@ async def test_a_field_out_of_range_is_named(node: Node, method: str, field: str
 @pytest.mark.parametrize(
     ("ttl", "described"),
     [
-        (Duration(seconds=5, nanos=10**9), "nanos is 1000000000, allowed are 0..999999999 where seconds is 5"),
-        (Duration(seconds=5, nanos=-1), "nanos is -1, allowed are 0..999999999 where seconds is 5"),
-        (Duration(seconds=-5, nanos=1), "nanos is 1, allowed are -999999999..0 where seconds is -5"),
-        (Duration(seconds=315_576_000_001), "seconds is 315576000001, allowed are -315576000000..315576000000"),
-        (Duration(seconds=0, nanos=-1), "is 0 ms, allowed are 1.."),
+        (Duration(seconds=5, nanos=10**9), "nanos must be within 0..999999999 if seconds is 5, got 1000000000"),
+        (Duration(seconds=5, nanos=-1), "nanos must be within 0..999999999 if seconds is 5, got -1"),
+        (Duration(seconds=-5, nanos=1), "nanos must be within -999999999..0 if seconds is -5, got 1"),
+        (Duration(seconds=315_576_000_001), "seconds must be within -315576000000..315576000000"),
+        (Duration(seconds=0, nanos=-1), "must be between 1 and"),
     ],
 )
 async def test_what_is_no_duration_is_refused_with_its_value_and_what_is_allowed(

@@ -55,7 +55,7 @@ async def test_one_call_too_many_has_details(node: Node) -> None:
             "OVERLOADED",
             "not_applied",
         )
-        assert failure.message == "21 calls are under way, allowed are 20 (maxclients)"
+        assert failure.message == "21 calls are running, the limit is 20 (maxclients)"
     for watch in watches:
         watch.cancel()
 

@@ -260,7 +260,7 @@ def test_populate_stops_when_its_caller_is_gone() -> None:
 def test_populate_knows_how_long_a_value_may_be() -> None:
     ours = caller(value_bytes_max=1 << 17)
     assert answered(ours.say("DEBUG POPULATE 1 k 131072")) is OK
-    assert ours.text("DEBUG POPULATE 1 k 131073").startswith("-ERR value is 131073 bytes long, allowed are 0..131072")
+    assert ours.text("DEBUG POPULATE 1 k 131073").startswith("-ERR value must be at most 131072 bytes long")
 
 
 def test_reload_answers_when_the_keyspace_is_exchanged() -> None:

@@ -10,7 +10,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
- * How the client for futures makes its calls. Requests say what is asked; the rest of each is
+ * How the asynchronous client makes its calls. Requests say what is asked; the rest of each is
  * filled in here.
  */
 abstract class AsyncCalls<V> {

@@ -28,24 +28,25 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * What the client for futures does with hashes and lists. One that loses its last element is gone.
+ * The asynchronous client's methods for hashes and lists. A collection is deleted with its last
+ * element.
  */
 abstract class AsyncCollections<V> extends AsyncStrings<V> {
   AsyncCollections(Caller caller, View<V> view) {
     super(caller, view);
   }
 
-  /** Sets a field of a hash and tells whether it is new. */
+  /** Sets a field of a hash and returns whether it is new. */
   public CompletableFuture<Boolean> hashSet(String key, String field, V value) {
     return hashSet(key, Map.of(field, value), false).thenApply(added -> added == 1);
   }
 
-  /** Sets fields of a hash in one step and returns how many are new. */
+  /** Sets fields of a hash atomically and returns how many are new. */
   public CompletableFuture<Long> hashSet(String key, Map<String, V> fields) {
     return hashSet(key, fields, false);
   }
 
-  /** Sets a field unless it exists, and tells whether it did. */
+  /** Sets a field unless it exists, and returns whether it did. */
   public CompletableFuture<Boolean> hashSetIfAbsent(String key, String field, V value) {
     return hashSet(key, Map.of(field, value), true).thenApply(added -> added == 1);
   }
@@ -64,7 +65,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return hashGetMany(key, field).thenApply(found -> Optional.ofNullable(found.get(field)));
   }
 
-  /** Returns those of some fields that exist, with their values, read in one step. */
+  /** Returns those of some fields that exist, with their values, read atomically. */
   public CompletableFuture<Map<String, V>> hashGetMany(String key, String... fields) {
     var request = HashGetRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
     return read(
@@ -73,7 +74,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         response -> found(fields, response.getLookupsList()));
   }
 
-  /** Returns all fields of a hash, read in one step. */
+  /** Returns all fields of a hash, read atomically. */
   public CompletableFuture<Map<String, V>> hashGetAll(String key) {
     var request = HashGetAllRequest.newBuilder().setKey(Text.encoded(key));
     return read(
@@ -88,14 +89,14 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return fields;
   }
 
-  /** Removes fields in one step and returns how many there were. */
+  /** Removes fields atomically and returns how many were removed. */
   public CompletableFuture<Long> hashDelete(String key, String... fields) {
     var request =
         HashDeleteRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
     return write(KVServiceGrpc.getHashDeleteMethod(), request, response -> response.getDeleted());
   }
 
-  /** Adds to the integer in a field, 0 without one, and returns the sum. */
+  /** Adds to the integer in a field, which is 0 if missing, and returns the sum. */
   public CompletableFuture<Long> hashIncrement(String key, String field, long delta) {
     var request =
         HashIncrementRequest.newBuilder()
@@ -105,12 +106,15 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashIncrementMethod(), request, response -> response.getValue());
   }
 
-  /** Lets fields expire after a while, and returns for each whether it exists and so will. */
+  /** Sets the TTL of fields, and returns for each whether it exists. */
   public CompletableFuture<List<Boolean>> hashExpire(String key, Duration ttl, String... fields) {
     return hashExpire(key, Expiry.after(ttl), ExpireCondition.ALWAYS, fields);
   }
 
-  /** Lets those fields expire that meet a condition, and returns for each whether it will. */
+  /**
+   * Sets the expiry time of the fields that meet a condition, and returns for each whether it was
+   * set.
+   */
   public CompletableFuture<List<Boolean>> hashExpire(
       String key, Expiry expiry, ExpireCondition condition, String... fields) {
     var request =
@@ -122,7 +126,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashExpireMethod(), request, done -> done.getAppliedList());
   }
 
-  /** Removes the deadlines of fields, and returns for each whether it had one. */
+  /** Removes the expiry times of fields, and returns for each whether it had one. */
   public CompletableFuture<List<Boolean>> hashPersist(String key, String... fields) {
     var request =
         HashExpireRequest.newBuilder()
@@ -132,7 +136,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashExpireMethod(), request, done -> done.getAppliedList());
   }
 
-  /** Returns how long the fields that exist still live, {@link Expiry#NEVER} without a deadline. */
+  /** Returns the TTLs of the fields that exist, {@link Expiry#NEVER} if there is none. */
   public CompletableFuture<Map<String, Duration>> hashTtl(String key, String... fields) {
     var request = HashTtlRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
     return read(
@@ -150,13 +154,13 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         });
   }
 
-  /** Sets fields and their deadline in one step. Returns true. */
+  /** Sets fields and their expiry time atomically. Returns true. */
   public CompletableFuture<Boolean> hashSetWithExpiry(
       String key, Map<String, V> fields, Expiry expiry) {
     return hashSetWithExpiry(HashSetWithExpiryRequest.newBuilder(), key, fields, expiry);
   }
 
-  /** Sets fields and their deadline if none or all of them exist, and returns whether it did. */
+  /** Sets fields and their expiry time if none or all of them exist, and returns whether it did. */
   public CompletableFuture<Boolean> hashSetWithExpiry(
       String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
     var request = HashSetWithExpiryRequest.newBuilder().setCondition(condition.sent);
@@ -173,7 +177,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashSetWithExpiryMethod(), request, done -> done.getApplied());
   }
 
-  /** Returns the fields that exist, and lets them expire after a while or {@link Expiry#NEVER}. */
+  /** Returns the fields that exist, and sets their TTL, which may be {@link Expiry#NEVER}. */
   public CompletableFuture<Map<String, V>> hashGetAndExpire(
       String key, Duration ttl, String... fields) {
     var request =
@@ -217,12 +221,12 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         });
   }
 
-  /** Puts a value at the tail of a list and returns how long it is then. */
+  /** Pushes a value onto the tail of a list and returns its new length. */
   public CompletableFuture<Long> listPush(String key, V value) {
     return listPush(key, ListEnd.TAIL, List.of(value));
   }
 
-  /** Puts values at an end of a list, one after the other, and returns how long it is then. */
+  /** Pushes values onto one end of a list, in order, and returns its new length. */
   public CompletableFuture<Long> listPush(String key, ListEnd end, List<V> values) {
     return write(
         KVServiceGrpc.getListPushMethod(),
@@ -250,7 +254,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return listPop(key, ListEnd.HEAD, 1).thenApply(values -> values.stream().findFirst());
   }
 
-  /** Takes up to so many values from an end of a list. */
+  /** Takes up to the given number of values from an end of a list. */
   public CompletableFuture<List<V>> listPop(String key, ListEnd end, int count) {
     var request =
         ListPopRequest.newBuilder().addKeys(Text.encoded(key)).setEnd(end.sent).setCount(count);
@@ -262,7 +266,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
 
   /**
    * Takes the value at the head of the first list that has any, and waits for one if there is none.
-   * Such a call is not repeated when its outcome is unknown.
+   * Such a call is not retried if its outcome is unknown.
    */
   public CompletableFuture<Optional<Taken<V>>> listWait(Duration wait, String... keys) {
     return listWait(wait, ListEnd.HEAD, keys);
@@ -324,9 +328,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return response.hasValue() ? Optional.of(decoded(response.getValue())) : Optional.empty();
   }
 
-  /**
-   * Returns the values of a list from one position to another, that one included; -1 is the last.
-   */
+  /** Returns the values of a list between two indexes, inclusive; -1 is the last. */
   public CompletableFuture<List<V>> listRange(String key, long start, long stop) {
     var request =
         ListRangeRequest.newBuilder().setKey(Text.encoded(key)).setStart(start).setStop(stop);
@@ -342,7 +344,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return read(KVServiceGrpc.getListLengthMethod(), request, response -> response.getLength());
   }
 
-  /** Removes all values but those from one position to another, that one included. */
+  /** Removes all values but those between two indexes, inclusive. */
   public CompletableFuture<Void> listTrim(String key, long start, long stop) {
     var request =
         ListTrimRequest.newBuilder().setKey(Text.encoded(key)).setStart(start).setStop(stop);

@@ -10,10 +10,7 @@ import io.redan.kv.v1.RangeRequest;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
-/**
- * What the client for futures does with keys in their order, and with what is expected of them; and
- * who holds what.
- */
+/** The asynchronous client's methods for ranges, transactions, leases and locks. */
 abstract class AsyncRanges<V> extends AsyncSets<V> {
   private static final int PAGE_KEYS_MAX = 10_000;
 
@@ -22,8 +19,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Returns a page of keys in the order of their bytes; the limit is that of a page. A key that is
-   * there from the first page to the last is returned exactly once.
+   * Returns a page of keys in byte order; the limit is that of a page. A key that exists from the
+   * first page to the last is returned exactly once.
    */
   public CompletableFuture<Page<RangeEntry<V>>> range(KeyRange keys, String page) {
     var request = RangeRequest.newBuilder().setPageToken(page);
@@ -46,7 +43,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Removes keys in one step and returns how many there were. Without a limit they may be 100,000.
+   * Removes keys atomically and returns how many were removed. Without a limit, a range may have up
+   * to 100,000 keys.
    */
   public CompletableFuture<Long> deleteRange(KeyRange keys) {
     var request = DeleteRangeRequest.newBuilder();
@@ -55,8 +53,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Stores a string in the place of the expected one. Null as the expected string says that the key
-   * must not exist; null as the value removes the key.
+   * Stores a string if the key has the expected value. Null as the expected string says that the
+   * key must not exist; null as the value removes the key.
    */
   public CompletableFuture<Swap<V>> compareAndSwap(
       String key, V expected, V value, Expiry... expiry) {
@@ -81,13 +79,13 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
                     : Optional.empty()));
   }
 
-  /** Returns a transaction that expects nothing and does nothing yet. */
+  /** Returns an empty transaction. */
   public Transaction<V> transaction() {
     return new Transaction<>(this);
   }
 
   /**
-   * Returns how a lease stands. It fails with {@link LeaseLostException} if the lease has ended.
+   * Returns the state of a lease. It fails with {@link LeaseLostException} if the lease has ended.
    */
   public CompletableFuture<LeaseInfo> getLease(long id) {
     var request = LeaseGetRequest.newBuilder().setLeaseId(id).setWithAttached(true);
@@ -105,7 +103,7 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
                 response.getLocksList().stream().map(Text::decoded).toList()));
   }
 
-  /** Returns a page of the numbers of all leases, in the order in which they were made. */
+  /** Returns a page of the ids of all leases, in the order of their creation. */
   public CompletableFuture<Page<Long>> listLeases(String page) {
     var request = LeaseListRequest.newBuilder().setPageToken(page);
     return read(

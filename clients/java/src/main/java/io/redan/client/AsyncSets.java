@@ -29,22 +29,22 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * What the client for futures does with sets and sorted sets. One that loses its last member is
- * gone.
+ * The asynchronous client's methods for sets and sorted sets. A set is deleted with its last
+ * member.
  */
 abstract class AsyncSets<V> extends AsyncCollections<V> {
   AsyncSets(Caller caller, View<V> view) {
     super(caller, view);
   }
 
-  /** Adds members to a set in one step and returns how many are new. */
+  /** Adds members to a set atomically and returns how many are new. */
   public CompletableFuture<Long> setAdd(String key, String... members) {
     var request =
         SetAddRequest.newBuilder().setKey(Text.encoded(key)).addAllMembers(names(members));
     return write(KVServiceGrpc.getSetAddMethod(), request, response -> response.getAdded());
   }
 
-  /** Removes members of a set in one step and returns how many there were. */
+  /** Removes members of a set atomically and returns how many were removed. */
   public CompletableFuture<Long> setRemove(String key, String... members) {
     var request =
         SetRemoveRequest.newBuilder().setKey(Text.encoded(key)).addAllMembers(names(members));
@@ -69,7 +69,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         });
   }
 
-  /** Returns all members of a set, read in one step. */
+  /** Returns all members of a set, read atomically. */
   public CompletableFuture<Set<String>> setMembers(String key) {
     var request = SetMembersRequest.newBuilder().setKey(Text.encoded(key));
     return read(
@@ -100,14 +100,14 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
                 response.getNextPageToken()));
   }
 
-  /** Takes up to so many random members out of a set. */
+  /** Takes up to the given number of random members out of a set. */
   public CompletableFuture<Set<String>> setPop(String key, int count) {
     var request = SetPopRequest.newBuilder().setKey(Text.encoded(key)).setCount(count);
     return write(
         KVServiceGrpc.getSetPopMethod(), request, response -> members(response.getMembersList()));
   }
 
-  /** Returns what is made of some sets. */
+  /** Returns the union, intersection or difference of sets. */
   public CompletableFuture<Set<String>> setCombine(SetOperation operation, String... keys) {
     var request =
         SetCombineRequest.newBuilder().setOperation(operation.sent).addAllKeys(names(keys));
@@ -117,7 +117,10 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         response -> members(response.getMembersList()));
   }
 
-  /** Stores at a key what is made of some sets, and returns how many members that has. */
+  /**
+   * Stores at a key the union, intersection or difference of sets, and returns its number of
+   * members.
+   */
   public CompletableFuture<Long> setStore(
       String destination, SetOperation operation, String... keys) {
     var request =
@@ -128,15 +131,15 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return write(KVServiceGrpc.getSetCombineMethod(), request, response -> response.getCount());
   }
 
-  /** Gives a member of a sorted set its score and tells whether that is new. */
+  /** Sets the score of a member, and returns whether that has changed anything. */
   public CompletableFuture<Boolean> sortedSetAdd(String key, String member, double score) {
     return sortedSetAdd(key, Map.of(member, score), ScoreCondition.ALWAYS)
         .thenApply(changed -> changed == 1);
   }
 
   /**
-   * Gives members their scores in one step, under a condition, and returns how many are new or have
-   * another score.
+   * Sets the scores of members atomically, under a condition, and returns how many were added or
+   * changed.
    */
   public CompletableFuture<Long> sortedSetAdd(
       String key, Map<String, Double> scores, ScoreCondition condition) {
@@ -149,7 +152,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return write(KVServiceGrpc.getSortedSetAddMethod(), request, response -> response.getChanged());
   }
 
-  /** Adds to the score of a member, 0 without one, and returns the sum. */
+  /** Adds to the score of a member, which is 0 if missing, and returns the sum. */
   public CompletableFuture<Double> sortedSetIncrement(String key, String member, double delta) {
     var request =
         SortedSetIncrementRequest.newBuilder()
@@ -160,7 +163,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         KVServiceGrpc.getSortedSetIncrementMethod(), request, response -> response.getScore());
   }
 
-  /** Removes members in one step and returns how many there were. */
+  /** Removes members atomically and returns how many were removed. */
   public CompletableFuture<Long> sortedSetRemove(String key, String... members) {
     var request =
         SortedSetRemoveRequest.newBuilder().setKey(Text.encoded(key)).addAllMembers(names(members));
@@ -168,7 +171,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         KVServiceGrpc.getSortedSetRemoveMethod(), request, response -> response.getRemoved());
   }
 
-  /** Removes the members in a range, which must not be all, and returns how many there were. */
+  /** Removes the members in a range, which must not be all, and returns how many were removed. */
   public CompletableFuture<Long> sortedSetRemove(String key, Members which) {
     var request = SortedSetRemoveRequest.newBuilder().setKey(Text.encoded(key));
     which.applyTo(request);
@@ -195,8 +198,8 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
   }
 
   /**
-   * Returns at which place a member stands, from 0 and the lowest score, or the highest if
-   * reversed; empty if it does not.
+   * Returns the rank of a member, counted from 0 at the lowest score, or the highest if reversed;
+   * empty if it is missing.
    */
   public CompletableFuture<OptionalLong> sortedSetRank(
       String key, String member, boolean reversed) {
@@ -235,7 +238,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return read(KVServiceGrpc.getSortedSetCountMethod(), request, response -> response.getCount());
   }
 
-  /** Takes up to so many members with the lowest scores, or the highest. */
+  /** Takes up to the given number of members with the lowest scores, or the highest. */
   public CompletableFuture<List<Scored>> sortedSetPop(String key, boolean highest, int count) {
     var request =
         SortedSetPopRequest.newBuilder()

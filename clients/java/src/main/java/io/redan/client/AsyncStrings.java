@@ -24,7 +24,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
-/** What the client for futures does with keys and strings. */
+/** The asynchronous client's methods for keys and strings. */
 abstract class AsyncStrings<V> extends AsyncCalls<V> {
   AsyncStrings(Caller caller, View<V> view) {
     super(caller, view);
@@ -40,7 +40,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
             response.hasValue() ? Optional.of(decoded(response.getValue())) : Optional.empty());
   }
 
-  /** Returns a key of any type together with its version, which a transaction can expect. */
+  /** Returns a key of any type together with its version, which a transaction can compare. */
   public CompletableFuture<Versioned<V>> getVersioned(String key) {
     return read(
         KVServiceGrpc.getGetMethod(),
@@ -55,7 +55,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
                     : Optional.empty()));
   }
 
-  /** Returns the version of a key, 0 if it does not exist. Every change makes it greater. */
+  /** Returns the version of a key, 0 if it does not exist. Every change increases it. */
   public CompletableFuture<Long> version(String key) {
     return read(
         KVServiceGrpc.getGetMethod(),
@@ -67,7 +67,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return GetRequest.newBuilder().setKey(Text.encoded(key)).setVersioning(versioning);
   }
 
-  /** Stores a string and tells whether it was stored: not if a condition did not hold. */
+  /** Stores a string and returns whether it was stored: not if a condition did not hold. */
   public CompletableFuture<Boolean> set(String key, V value, SetOption... options) {
     return write(
         KVServiceGrpc.getSetMethod(),
@@ -75,7 +75,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
         response -> response.getApplied());
   }
 
-  /** Stores a string and returns the one that was there before, if there was one. */
+  /** Stores a string and returns the previous value, if there was one. */
   public CompletableFuture<Optional<V>> swap(String key, V value, Expiry... expiry) {
     return write(
         KVServiceGrpc.getSetMethod(),
@@ -98,7 +98,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return request;
   }
 
-  /** Removes keys, of any type, in one step and returns how many there were. */
+  /** Removes keys, of any type atomically and returns how many were removed. */
   public CompletableFuture<Long> delete(String... keys) {
     var request = DeleteRequest.newBuilder().addAllKeys(names(keys));
     return write(KVServiceGrpc.getDeleteMethod(), request, response -> response.getDeleted());
@@ -110,38 +110,38 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return read(KVServiceGrpc.getExistsMethod(), request, response -> response.getCount());
   }
 
-  /** Adds 1 to the integer at a key, 0 without one, and returns the sum. */
+  /** Adds 1 to the integer at a key, which is 0 if missing, and returns the sum. */
   public CompletableFuture<Long> increment(String key) {
     return increment(key, 1);
   }
 
-  /** Adds to the integer at a key, 0 without one, and returns the sum. */
+  /** Adds to the integer at a key, which is 0 if missing, and returns the sum. */
   public CompletableFuture<Long> increment(String key, long delta) {
     var request = IncrementRequest.newBuilder().setKey(Text.encoded(key)).setDelta(delta);
     return write(KVServiceGrpc.getIncrementMethod(), request, response -> response.getValue());
   }
 
-  /** Lets a key expire after a while and tells whether it will: not without the key. */
+  /** Sets the TTL of a key, and returns false if the key does not exist. */
   public CompletableFuture<Boolean> expire(String key, Duration ttl) {
     return expire(key, Expiry.after(ttl), ExpireCondition.ALWAYS);
   }
 
-  /** Lets a key expire, under a condition, and tells whether it will. */
+  /** Sets the expiry time of a key under a condition, and returns whether it was set. */
   public CompletableFuture<Boolean> expire(String key, Expiry expiry, ExpireCondition condition) {
     var request = ExpireRequest.newBuilder().setKey(Text.encoded(key)).setCondition(condition.sent);
     expiry.applyTo(request);
     return write(KVServiceGrpc.getExpireMethod(), request, response -> response.getApplied());
   }
 
-  /** Takes the deadline of a key away and tells whether there was one. */
+  /** Removes the expiry time of a key and returns whether there was one. */
   public CompletableFuture<Boolean> persist(String key) {
     var request = ExpireRequest.newBuilder().setKey(Text.encoded(key)).setPersist(true);
     return write(KVServiceGrpc.getExpireMethod(), request, response -> response.getApplied());
   }
 
   /**
-   * Returns how long a key still lives, {@link Expiry#NEVER} without a deadline; empty without the
-   * key.
+   * Returns the TTL of a key, {@link Expiry#NEVER} if there is none; empty if the key does not
+   * exist.
    */
   public CompletableFuture<Optional<Duration>> ttl(String key) {
     var request = TtlRequest.newBuilder().setKey(Text.encoded(key));
@@ -157,8 +157,8 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
   }
 
   /**
-   * Returns those of some keys that hold strings, with these, in the order asked for and read in
-   * one step.
+   * Returns those of some keys that hold strings, with these, in the order asked for and read
+   * atomically.
    */
   public CompletableFuture<Map<String, V>> getMany(String... keys) {
     var request = MultiGetRequest.newBuilder().addAllKeys(names(keys));
@@ -179,12 +179,12 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return found;
   }
 
-  /** Stores several strings in one step. */
+  /** Stores several strings atomically. */
   public CompletableFuture<Void> setMany(Map<String, V> entries) {
     return setMany(entries, false).thenApply(applied -> null);
   }
 
-  /** Stores several strings in one step if none of the keys exists, and tells whether it did. */
+  /** Stores several strings atomically if none of the keys exists, and returns whether it did. */
   public CompletableFuture<Boolean> setManyIfAbsent(Map<String, V> entries) {
     return setMany(entries, true);
   }
@@ -199,8 +199,8 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
   }
 
   /**
-   * Returns a page of the keys that match a pattern of Redis's glob style, all with an empty one. A
-   * key that is there from the first page to the last is returned at least once.
+   * Returns a page of the keys that match a Redis glob pattern, all with an empty one. A key that
+   * exists from the first page to the last is returned at least once.
    */
   public CompletableFuture<Page<String>> scan(String match, String page) {
     var request = ScanRequest.newBuilder().setMatch(Text.encoded(match)).setPageToken(page);
@@ -260,7 +260,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return new Pipeline<>(caller, view, filled(PipelineRequest.newBuilder(), false));
   }
 
-  /** Returns how the cluster stands, as one of its nodes sees it. */
+  /** Returns the status of the cluster, as one of its nodes sees it. */
   public CompletableFuture<StatusResponse> status() {
     return caller.status();
   }

@@ -6,9 +6,9 @@ import java.util.Set;
 import java.util.function.DoubleSupplier;
 
 /**
- * What is repeated, when and for how long, for the attempts of one call: decisions only.
+ * What is retried, when and for how long, for the attempts of one call: decisions only.
  *
- * <p>A call is repeated only if nothing was done, or if doing it twice is the same as once: a read,
+ * <p>A call is retried only if nothing was done, or if doing it twice is the same as once: a read,
  * or a write with a request id, which the cluster runs once however often it comes. A call ends
  * within its time limit, with the last error that it met; once an attempt had an unknown outcome,
  * no later refusal makes it "not applied". The pause before an attempt is random, up to a bound
@@ -81,7 +81,7 @@ final class Attempts {
   /**
    * Returns how long to wait before the next attempt.
    *
-   * @throws RedanException what to tell, if there is none
+   * @throws RedanException the error to report, if there is none
    */
   long pauseNanos(RedanException error, long now, boolean runsOnce) {
     var told = afterUnknown(unknown, error);
@@ -108,7 +108,7 @@ final class Attempts {
   }
 
   /**
-   * Tells whether a request that failed may be repeated; {@code runsOnce} says that twice is the
+   * Returns whether a request that failed may be retried; {@code runsOnce} says that twice is the
    * same as once.
    */
   static boolean isSafe(RedanException error, boolean runsOnce) {
@@ -122,8 +122,8 @@ final class Attempts {
   }
 
   /**
-   * Returns what to tell of a request that failed, after an attempt of unknown outcome, null if
-   * there was none.
+   * Returns the error to report for a request that failed, after an attempt of unknown outcome,
+   * null if there was none.
    */
   static RedanException afterUnknown(OutcomeUnknownException unknown, RedanException error) {
     if (unknown == null
@@ -141,8 +141,8 @@ final class Attempts {
   }
 
   /**
-   * Returns what to tell of a request that only reads and failed: nothing was done, whatever became
-   * of the call.
+   * Returns the error to report for a request that only reads and failed: nothing was done,
+   * whatever became of the call.
    */
   static RedanException ofRead(RedanException error) {
     return error instanceof OutcomeUnknownException
@@ -151,7 +151,7 @@ final class Attempts {
         : error;
   }
 
-  /** Tells whether another node should be asked next. */
+  /** Returns whether another node should be asked next. */
   static boolean isNodeAtFault(RedanException error) {
     return error.reason().isEmpty()
         ? LOST_CALL.contains(error.code())

@@ -70,7 +70,7 @@ final class Batches {
     return waiting.size();
   }
 
-  /** Tells whether all that has no result may be sent again. */
+  /** Returns whether all that has no result may be sent again. */
   boolean runsOnce() {
     return waiting.stream().allMatch(at -> queued.get(at).runsOnce());
   }

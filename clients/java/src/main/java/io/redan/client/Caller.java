@@ -73,7 +73,7 @@ final class Caller implements AutoCloseable {
     return running.result;
   }
 
-  /** Returns how the cluster stands, as one of its nodes sees it. */
+  /** Returns the status of the cluster, as one of its nodes sees it. */
   CompletableFuture<StatusResponse> status() {
     var result = new CompletableFuture<StatusResponse>();
     askForStatus(attempts(true, Duration.ZERO), result);
@@ -97,7 +97,7 @@ final class Caller implements AutoCloseable {
   /**
    * Lets the calling thread wait until a stream that only reads is attempted again.
    *
-   * @throws RedanException what to tell, if there is no further attempt
+   * @throws RedanException the error to report, if there is no further attempt
    */
   void pause(Attempts attempts, String address, RedanException error) {
     if (Attempts.isNodeAtFault(error)) {
@@ -123,8 +123,8 @@ final class Caller implements AutoCloseable {
   }
 
   /**
-   * Returns whom to ask: the leader, as far as anybody who answers knows it within the time of an
-   * attempt.
+   * Returns the node to ask: the leader, as far as anybody who answers knows it within the time of
+   * an attempt.
    */
   CompletableFuture<String> find(Attempts attempts) {
     var known = routes.target();

@@ -5,7 +5,7 @@ import java.util.Optional;
 /**
  * One change of a key.
  *
- * @param kind what became of the key
+ * @param kind how the key has changed
  * @param event what was done, by the names of Redis's keyspace events, such as {@code set}, {@code
  *     hset} or {@code expired}
  * @param key the key; empty if all keys changed

@@ -1,14 +1,14 @@
 package io.redan.client;
 
-/** What became of a key. */
+/** How a key has changed. */
 public enum ChangeKind {
-  /** The key is there, new or changed. */
+  /** The key was created or changed. */
   STORED,
   /** The key is gone. */
   REMOVED,
   /** All keys of the database are gone. */
   FLUSHED,
-  /** The database has the keys of another one, which have to be read anew. */
+  /** The database has the keys of another one, which have to be read again. */
   SWAPPED;
 
   static ChangeKind of(io.redan.kv.v1.ChangeKind told) {

@@ -4,12 +4,15 @@ import com.google.protobuf.ByteString;
 import java.util.function.Function;
 
 /**
- * Turns values into bytes and back: text, bytes, or what a program makes of its own objects.
+ * Turns values into bytes and back: text, bytes, or a program's own objects.
  *
  * @param <V> type of the values
  */
 public interface Codec<V> {
-  /** Text in UTF-8. Bytes that are none survive too: what was read is written back as it was. */
+  /**
+   * Text in UTF-8. Bytes that are not valid UTF-8 are preserved when a value is read and written
+   * back.
+   */
   Codec<String> TEXT = of(Text::encoded, Text::decoded);
 
   /** Bytes as they are. */

@@ -5,23 +5,23 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 
-/** What the client does with hashes and lists. One that loses its last element is gone. */
+/** The client's methods for hashes and lists. A collection is deleted with its last element. */
 abstract class Collections<V> extends Strings<V> {
   Collections(AsyncRedanClient<V> async) {
     super(async);
   }
 
-  /** Sets a field of a hash and tells whether it is new. */
+  /** Sets a field of a hash and returns whether it is new. */
   public boolean hashSet(String key, String field, V value) {
     return Waiting.on(async.hashSet(key, field, value));
   }
 
-  /** Sets fields of a hash in one step and returns how many are new. */
+  /** Sets fields of a hash atomically and returns how many are new. */
   public long hashSet(String key, Map<String, V> fields) {
     return Waiting.on(async.hashSet(key, fields));
   }
 
-  /** Sets a field unless it exists, and tells whether it did. */
+  /** Sets a field unless it exists, and returns whether it did. */
   public boolean hashSetIfAbsent(String key, String field, V value) {
     return Waiting.on(async.hashSetIfAbsent(key, field, value));
   }
@@ -31,59 +31,62 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashGet(key, field));
   }
 
-  /** Returns those of some fields that exist, with their values, read in one step. */
+  /** Returns those of some fields that exist, with their values, read atomically. */
   public Map<String, V> hashGetMany(String key, String... fields) {
     return Waiting.on(async.hashGetMany(key, fields));
   }
 
-  /** Returns all fields of a hash, read in one step. */
+  /** Returns all fields of a hash, read atomically. */
   public Map<String, V> hashGetAll(String key) {
     return Waiting.on(async.hashGetAll(key));
   }
 
-  /** Removes fields in one step and returns how many there were. */
+  /** Removes fields atomically and returns how many were removed. */
   public long hashDelete(String key, String... fields) {
     return Waiting.on(async.hashDelete(key, fields));
   }
 
-  /** Adds to the integer in a field, 0 without one, and returns the sum. */
+  /** Adds to the integer in a field, which is 0 if missing, and returns the sum. */
   public long hashIncrement(String key, String field, long delta) {
     return Waiting.on(async.hashIncrement(key, field, delta));
   }
 
-  /** Lets fields expire after a while, and returns for each whether it exists and so will. */
+  /** Sets the TTL of fields, and returns for each whether it exists. */
   public List<Boolean> hashExpire(String key, Duration ttl, String... fields) {
     return Waiting.on(async.hashExpire(key, ttl, fields));
   }
 
-  /** Lets those fields expire that meet a condition, and returns for each whether it will. */
+  /**
+   * Sets the expiry time of the fields that meet a condition, and returns for each whether it was
+   * set.
+   */
   public List<Boolean> hashExpire(
       String key, Expiry expiry, ExpireCondition condition, String... fields) {
     return Waiting.on(async.hashExpire(key, expiry, condition, fields));
   }
 
-  /** Removes the deadlines of fields, and returns for each whether it had one. */
+  /** Removes the expiry times of fields, and returns for each whether it had one. */
   public List<Boolean> hashPersist(String key, String... fields) {
     return Waiting.on(async.hashPersist(key, fields));
   }
 
-  /** Returns how long the fields that exist still live, {@link Expiry#NEVER} without a deadline. */
+  /** Returns the TTLs of the fields that exist, {@link Expiry#NEVER} if there is none. */
   public Map<String, Duration> hashTtl(String key, String... fields) {
     return Waiting.on(async.hashTtl(key, fields));
   }
 
-  /** Sets fields and their deadline in one step. Returns true. */
+  /** Sets fields and their expiry time atomically. Returns true. */
   public boolean hashSetWithExpiry(String key, Map<String, V> fields, Expiry expiry) {
     return Waiting.on(async.hashSetWithExpiry(key, fields, expiry));
   }
 
-  /** Sets fields and their deadline if none or all of them exist, and returns whether it did. */
+  /** Sets fields and their expiry time if none or all of them exist, and returns whether it did. */
   public boolean hashSetWithExpiry(
       String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
     return Waiting.on(async.hashSetWithExpiry(key, fields, expiry, condition));
   }
 
-  /** Returns the fields that exist, and lets them expire after a while or {@link Expiry#NEVER}. */
+  /** Returns the fields that exist, and sets their TTL, which may be {@link Expiry#NEVER}. */
   public Map<String, V> hashGetAndExpire(String key, Duration ttl, String... fields) {
     return Waiting.on(async.hashGetAndExpire(key, ttl, fields));
   }
@@ -98,12 +101,12 @@ abstract class Collections<V> extends Strings<V> {
     return new Pages<>(page -> async.hashScan(key, match, page));
   }
 
-  /** Puts a value at the tail of a list and returns how long it is then. */
+  /** Pushes a value onto the tail of a list and returns its new length. */
   public long listPush(String key, V value) {
     return Waiting.on(async.listPush(key, value));
   }
 
-  /** Puts values at an end of a list, one after the other, and returns how long it is then. */
+  /** Pushes values onto one end of a list, in order, and returns its new length. */
   public long listPush(String key, ListEnd end, List<V> values) {
     return Waiting.on(async.listPush(key, end, values));
   }
@@ -118,14 +121,14 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.listPop(key));
   }
 
-  /** Takes up to so many values from an end of a list. */
+  /** Takes up to the given number of values from an end of a list. */
   public List<V> listPop(String key, ListEnd end, int count) {
     return Waiting.on(async.listPop(key, end, count));
   }
 
   /**
    * Takes the value at the head of the first list that has any, and waits for one if there is none.
-   * Such a call is not repeated when its outcome is unknown.
+   * Such a call is not retried if its outcome is unknown.
    */
   public Optional<Taken<V>> listWait(Duration wait, String... keys) {
     return Waiting.on(async.listWait(wait, keys));
@@ -157,9 +160,7 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.listMoveWait(wait, source, from, destination, to));
   }
 
-  /**
-   * Returns the values of a list from one position to another, that one included; -1 is the last.
-   */
+  /** Returns the values of a list between two indexes, inclusive; -1 is the last. */
   public List<V> listRange(String key, long start, long stop) {
     return Waiting.on(async.listRange(key, start, stop));
   }
@@ -169,7 +170,7 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.listLength(key));
   }
 
-  /** Removes all values but those from one position to another, that one included. */
+  /** Removes all values but those between two indexes, inclusive. */
   public void listTrim(String key, long start, long stop) {
     Waiting.on(async.listTrim(key, start, stop));
   }

@@ -8,7 +8,7 @@ import java.util.Locale;
 import java.util.Set;
 import java.util.stream.Stream;
 
-/** Commands of the Redis API as they are sent, and which of them may be repeated. */
+/** Commands of the Redis API as they are sent, and which of them may be retried. */
 final class Commands {
   /**
    * Commands that read, or that a request id makes run once. Others wait, as BLPOP does, or are

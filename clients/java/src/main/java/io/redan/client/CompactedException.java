@@ -4,7 +4,7 @@ import io.grpc.Status;
 import java.util.Map;
 
 /**
- * The changes that a watch asks for are no longer kept: read the keys anew, and watch from now on.
+ * The changes that a watch asks for are no longer kept: read the keys again, and start a new watch.
  */
 public final class CompactedException extends RequestException {
   private static final long serialVersionUID = 1;

@@ -8,9 +8,9 @@ public enum Comparison {
   EQUAL(CompareResult.COMPARE_RESULT_UNSPECIFIED),
   /** The string at the key is another one, or there is none. */
   NOT_EQUAL(CompareResult.COMPARE_RESULT_NOT_EQUAL),
-  /** The string at the key comes later in the order of bytes. */
+  /** The string at the key comes later in byte order. */
   GREATER(CompareResult.COMPARE_RESULT_GREATER),
-  /** The string at the key comes earlier in the order of bytes. */
+  /** The string at the key comes earlier in byte order. */
   LESS(CompareResult.COMPARE_RESULT_LESS);
 
   final CompareResult sent;

@@ -124,7 +124,7 @@ final class Errors {
     return ErrorInfo.getDefaultInstance();
   }
 
-  /** Tells whether a call found no connection to leave by. */
+  /** Returns whether a call found no connection to leave by. */
   private static boolean wasNeverSent(Status status) {
     for (var cause = status.getCause(); cause != null; cause = cause.getCause()) {
       if (cause instanceof ConnectException

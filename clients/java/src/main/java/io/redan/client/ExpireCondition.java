@@ -1,16 +1,16 @@
 package io.redan.client;
 
-/** What must hold of a key's deadline for a new one to be set. */
+/** The condition for setting a key's expiry time. */
 public enum ExpireCondition {
   /** Nothing. */
   ALWAYS(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_UNSPECIFIED),
-  /** The key has no deadline. */
+  /** The key has no expiry time. */
   IF_NONE(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_IF_NONE),
-  /** The key has a deadline. */
+  /** The key has an expiry time. */
   IF_SOME(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_IF_SOME),
-  /** The new deadline is later; no deadline counts as infinitely late. */
+  /** The new expiry time is later; having none counts as infinitely late. */
   IF_LATER(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_IF_LATER),
-  /** The new deadline is sooner; no deadline counts as infinitely late. */
+  /** The new expiry time is sooner; having none counts as infinitely late. */
   IF_SOONER(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_IF_SOONER);
 
   final io.redan.kv.v1.ExpireCondition sent;

@@ -5,12 +5,12 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 
-/** When a key expires. Without one it does not, and an earlier deadline is dropped. */
+/** When a key expires. Without one it does not, and an earlier expiry time is removed. */
 public final class Expiry implements SetOption {
-  /** When the key would have expired without this write. */
+  /** Keeps the current expiry time of the key. */
   public static final Expiry KEEP = new Expiry("keep_ttl", true, List.of("KEEPTTL"));
 
-  /** How long a key lives that has no deadline. */
+  /** The TTL of a key that does not expire. */
   public static final Duration NEVER = Duration.ofSeconds(Long.MAX_VALUE);
 
   private final String field;
@@ -23,17 +23,17 @@ public final class Expiry implements SetOption {
     this.words = words;
   }
 
-  /** Lets the key expire after a while. */
+  /** Sets the TTL of the key. */
   public static Expiry after(Duration ttl) {
     return new Expiry("ttl", Times.duration(ttl), List.of("PX", Times.millis(ttl)));
   }
 
-  /** Lets the key expire at a time. */
+  /** Sets the expiry time of the key. */
   public static Expiry at(Instant time) {
     return new Expiry("expire_at", Times.timestamp(time), List.of("PXAT", time.toEpochMilli()));
   }
 
-  /** Lets the key live as long as a lease. */
+  /** Attaches the key to a lease. */
   public static Expiry with(Lease lease) {
     return new Expiry("lease_id", lease.id(), null);
   }

@@ -4,7 +4,7 @@ import com.google.protobuf.ByteString;
 import com.google.protobuf.Message;
 
 /**
- * Says which keys are meant, in the order of their bytes.
+ * Says which keys are meant, in byte order.
  *
  * <pre>{@code
  * KeyRange.prefix("user:").reversed().limit(3)
@@ -27,7 +27,7 @@ public record KeyRange(
     return new KeyRange("prefix", Text.encoded(prefix), false, false, 0);
   }
 
-  /** The keys from the first one on and before the end. */
+  /** The keys from the first one up to the end, exclusive. */
   public static KeyRange between(String first, String end) {
     return range(Text.encoded(first), Text.encoded(end));
   }
@@ -52,7 +52,7 @@ public record KeyRange(
     return new KeyRange(field, value, isReversed, true, limit);
   }
 
-  /** Takes at most so many. */
+  /** Sets the maximum number of results. */
   public KeyRange limit(int count) {
     return new KeyRange(field, value, isReversed, isOfKeysOnly, count);
   }

@@ -13,12 +13,12 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * A deadline that keys and locks share, put off for as long as the program lives. It is made by
- * {@link RedanClient#lease}.
+ * A TTL that keys and locks share, renewed for as long as the program runs. It is created by {@link
+ * RedanClient#lease}.
  *
- * <p>It is said to be lost no later than the cluster lets it end, as far as this machine's clock is
- * right about seconds. What must not happen twice even if this program stands still for a while is
- * guarded by the token of a lock.
+ * <p>It is reported as lost no later than the cluster lets it end, provided that this machine's
+ * clock runs at the right rate. To be safe against a pause of this program too, check the fencing
+ * token of a lock.
  */
 public final class Lease implements AutoCloseable {
   /** How long one call waits for a lock; the next goes on. */
@@ -71,12 +71,12 @@ public final class Lease implements AutoCloseable {
     return result;
   }
 
-  /** Returns its number. */
+  /** Returns its id. */
   public long id() {
     return id;
   }
 
-  /** Tells whether it has ended, or may have, before it was closed. */
+  /** Returns whether it has ended, or may have, before it was closed. */
   public boolean isLost() {
     return lost.isDone() || (!isClosed && System.nanoTime() - ends >= 0);
   }
@@ -89,7 +89,8 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Ends the lease, with its keys and locks. Should the cluster not be reached, it ends by itself.
+   * Ends the lease, with its keys and locks. If the cluster cannot be reached, the lease expires by
+   * itself.
    */
   @Override
   public void close() {
@@ -175,18 +176,18 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Takes a lock, and waits for it as long as it takes. Returns the token, which is greater than
-   * that of every holder before. The lock is held until {@link #unlock} or the end of the lease;
-   * perhaps also after a call that was interrupted.
+   * Takes a lock, and waits for it indefinitely. Returns the token, which is greater than that of
+   * every earlier holder. The lock is held until {@link #unlock} or the end of the lease; perhaps
+   * also after a call that was interrupted.
    */
   public long lock(String name) {
     return Waiting.on(lockAsync(name));
   }
 
   /**
-   * Does the same, and waits at most so long.
+   * Does the same, and waits at most the given time.
    *
-   * @throws LockHeldException if another lease held the lock all the time
+   * @throws LockHeldException if another lease held the lock for the whole wait
    */
   public long lock(String name, Duration wait) {
     return Waiting.on(lockAsync(name, wait));
@@ -235,7 +236,7 @@ public final class Lease implements AutoCloseable {
         });
   }
 
-  /** Lets go of a lock, and tells whether the lease held it. */
+  /** Releases a lock, and returns whether the lease held it. */
   public boolean unlock(String name) {
     var request = UnlockRequest.newBuilder().setName(Text.encoded(name)).setLeaseId(id);
     return Waiting.on(

@@ -4,10 +4,10 @@ import java.time.Duration;
 import java.util.List;
 
 /**
- * How a lease stands.
+ * The state of a lease.
  *
- * @param remaining how long it still lives unless it is kept alive
- * @param ttl how long it lives after it was kept alive
+ * @param remaining the time left unless it is renewed
+ * @param ttl its TTL after a renewal
  * @param keys the keys of the client's database that are attached to it
  * @param locks names of the locks that it holds
  */

@@ -1,6 +1,6 @@
 package io.redan.client;
 
-/** An end of a list. In at the tail and out at the head makes a queue. */
+/** An end of a list. For a queue, push onto the tail and pop from the head. */
 public enum ListEnd {
   /** Where the first value is. */
   HEAD(io.redan.kv.v1.ListEnd.LIST_END_HEAD),

@@ -4,8 +4,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
- * A lock with a lease of its own, which one program at a time holds. It is made by {@link
- * RedanClient#lock}.
+ * A lock with a lease of its own, which only one program can hold at a time. It is created by
+ * {@link RedanClient#lock}.
  */
 public final class Lock implements AutoCloseable {
   private final Lease lease;
@@ -48,14 +48,14 @@ public final class Lock implements AutoCloseable {
   }
 
   /**
-   * Returns the token, greater than that of every holder before. What the lock protects refuses who
-   * comes with a smaller one; {@link Transaction#expectLock} does.
+   * Returns the token, greater than that of every earlier holder. A resource can reject a smaller
+   * one, as {@link Transaction#expectLock} does.
    */
   public long token() {
     return token;
   }
 
-  /** Tells whether the lock was lost: another one may hold it. */
+  /** Returns whether the lock was lost: another program may hold it. */
   public boolean isLost() {
     return lease.isLost();
   }
@@ -66,7 +66,7 @@ public final class Lock implements AutoCloseable {
   }
 
   /**
-   * Lets go of the lock.
+   * Releases the lock.
    *
    * @throws LeaseLostException if it was lost before
    */

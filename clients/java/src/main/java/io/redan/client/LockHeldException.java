@@ -3,7 +3,7 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** Another one holds the lock, and did so for as long as the caller would wait. */
+/** Another lease held the lock for the whole wait. */
 public final class LockHeldException extends NotAppliedException {
   private static final long serialVersionUID = 1;
 

@@ -1,7 +1,7 @@
 package io.redan.client;
 
 /**
- * How a lock stands.
+ * The state of a lock.
  *
  * @param leaseId the lease that holds it; 0 if nobody does
  * @param token the token of the holder; 0 if nobody holds it

@@ -6,8 +6,8 @@ import io.redan.kv.v1.ScoreRange;
 import io.redan.kv.v1.TextRange;
 
 /**
- * Says which members of a sorted set are meant: all, or some by place, score or text; and in which
- * order.
+ * Says which members of a sorted set are meant: all, or some by rank, by score or
+ * lexicographically; and in which order.
  *
  * <pre>{@code
  * Members.byScore(10, 20).withoutLowest().reversed().limit(3)
@@ -19,20 +19,20 @@ public record Members(String field, Message range, boolean isReversed, long offs
   /** All members. */
   public static final Members ALL = new Members("", null, false, 0, 0);
 
-  /** Those from one place to another, that one included; from 0, and -1 is the last. */
+  /** The members between two ranks, inclusive; from 0, and -1 is the last. */
   public static Members byRank(long first, long last) {
     return new Members(
         "rank", RankRange.newBuilder().setStart(first).setStop(last).build(), false, 0, 0);
   }
 
-  /** Those with scores from one to another, both included; infinite ones are no bounds. */
+  /** The members between two scores, inclusive; an infinite score is no bound. */
   public static Members byScore(double lowest, double highest) {
     return new Members(
         "score", ScoreRange.newBuilder().setMin(lowest).setMax(highest).build(), false, 0, 0);
   }
 
   /**
-   * Those from one text to another, both included, where all have the same score; null is no bound.
+   * The members in a lexicographic range, inclusive, if all have the same score; null is no bound.
    */
   public static Members byText(String first, String last) {
     var range = TextRange.newBuilder();
@@ -65,17 +65,17 @@ public record Members(String field, Message range, boolean isReversed, long offs
         field, range.toBuilder().setField(known, true).build(), isReversed, offset, limit);
   }
 
-  /** Begins with the highest; places are counted from there too. */
+  /** Begins with the highest; ranks are counted from there too. */
   public Members reversed() {
     return new Members(field, range, true, offset, limit);
   }
 
-  /** Leaves out some at first; not by rank. */
+  /** Skips the first members; not by rank. */
   public Members skip(long count) {
     return new Members(field, range, isReversed, count, limit);
   }
 
-  /** Takes at most so many; not by rank. */
+  /** Sets the maximum number of results; not by rank. */
   public Members limit(int count) {
     return new Members(field, range, isReversed, offset, count);
   }

@@ -3,7 +3,7 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** Nothing was done and nothing will happen later. */
+/** The request was not applied, and never will be. */
 public sealed class NotAppliedException extends RedanException permits LockHeldException {
   private static final long serialVersionUID = 1;
 

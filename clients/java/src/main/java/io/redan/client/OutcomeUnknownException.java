@@ -3,7 +3,7 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** The write may or may not be applied, or may still be. */
+/** The write may have been applied, or may still be applied later. */
 public final class OutcomeUnknownException extends RedanException {
   private static final long serialVersionUID = 1;
 

@@ -12,7 +12,7 @@ public record Page<T>(List<T> items, String next) {
   /** Where the first page begins. */
   public static final String FIRST = "";
 
-  /** Tells whether no page follows. */
+  /** Returns whether no page follows. */
   public boolean isLast() {
     return next.isEmpty();
   }

@@ -9,7 +9,8 @@ import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 
 /**
- * What is on all pages, which are read as the iterator comes to them. Each iterator begins anew.
+ * What is on all pages, which are read as the iterator comes to them. Each iterator starts from the
+ * beginning.
  */
 public final class Pages<T> implements Iterable<T> {
   private final long limit;
@@ -19,7 +20,7 @@ public final class Pages<T> implements Iterable<T> {
     this(0, ask);
   }
 
-  /** Ends after so many, 0 for all. */
+  /** Stops after the given number of items; 0 means no limit. */
   Pages(long limit, Function<String, CompletableFuture<Page<T>>> ask) {
     this.limit = limit == 0 ? Long.MAX_VALUE : limit;
     this.ask = ask;

@@ -8,9 +8,9 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * Commands that are sent together, by far the fastest way in. It is not atomic. Its commands run in
- * order; one that the cluster refused or lost is sent again, and may then run after those behind
- * it. It is used by one thread at a time.
+ * Commands that are sent together, which is by far the fastest way to send many. It is not atomic.
+ * Its commands run in order; one that the cluster refused or lost is sent again, and may then run
+ * after those behind it. It is used by one thread at a time.
  */
 public final class Pipeline<V> {
   private final Caller caller;
@@ -39,7 +39,7 @@ public final class Pipeline<V> {
     return command(Commands.set(key, view.values().encode(value), options));
   }
 
-  /** Removes keys; the reply is how many there were. */
+  /** Removes keys; the reply is how many were removed. */
   public Pipeline<V> delete(String... keys) {
     return command(Commands.with("DEL", keys));
   }
@@ -49,7 +49,7 @@ public final class Pipeline<V> {
     return command("INCRBY", key, delta);
   }
 
-  /** Lets a key expire after a while; the reply is whether it will. */
+  /** Sets the TTL of a key; the reply is whether it was set. */
   public Pipeline<V> expire(String key, Duration ttl) {
     return command("PEXPIRE", key, Times.millis(ttl));
   }

@@ -1,13 +1,14 @@
 package io.redan.client;
 
-/** How fresh the answer to a read must be. */
+/** The consistency of a read. */
 public enum ReadMode {
-  /** As the node that answers is set; linearizable by default. */
+  /** The read mode of the node; linearizable by default. */
   DEFAULT(io.redan.kv.v1.ReadMode.READ_MODE_UNSPECIFIED),
-  /** It reflects every write that was answered before the call began. */
+  /** It reflects every write that was acknowledged before the call began. */
   LINEARIZABLE(io.redan.kv.v1.ReadMode.READ_MODE_LINEARIZABLE),
   /**
-   * It reflects what the node that is asked has so far: at once, and also while there is no leader.
+   * It reflects the local state of the node, which may be out of date: at once, and also while
+   * there is no leader.
    */
   STALE(io.redan.kv.v1.ReadMode.READ_MODE_STALE);
 

@@ -8,10 +8,9 @@ import java.util.Objects;
 /**
  * Reads and writes keys of a cluster. Threads may share one.
  *
- * <p>It asks the leader, which it finds by itself, and repeats what is safe: reads, what the
- * cluster says it did not do, and writes whose outcome is unknown, since each write carries a
- * request id and runs once however often it arrives. Methods throw {@link RedanException}, whose
- * class says what may be concluded.
+ * <p>It finds the leader, and retries what is safe: reads, requests that were not applied, and
+ * writes with an unknown outcome, because each write carries a request id and is applied only once.
+ * Methods throw {@link RedanException}, whose class says whether the request was applied.
  *
  * @param <V> type of the values: String, unless {@link #values} says otherwise
  */
@@ -32,7 +31,7 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     return new Builder(addresses);
   }
 
-  /** Returns the same client for futures. */
+  /** Returns the asynchronous form of this client. */
   public AsyncRedanClient<V> async() {
     return async;
   }
@@ -47,14 +46,14 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     return with(new View<>(number, async.view.readMode(), async.view.values()));
   }
 
-  /** Returns the same client with reads that are answered as fresh as this. */
+  /** Returns the same client with another read mode. */
   public RedanClient<V> reading(ReadMode mode) {
     return with(new View<>(async.view.database(), mode, async.view.values()));
   }
 
   /**
-   * Begins to watch keys. Whoever reads keys after it returns, and applies the changes to them, has
-   * them as they are. It tells the changes from now on, or from a {@link Position} on.
+   * Begins to watch keys. To keep a copy, read the keys after it returns and apply the changes. It
+   * reports the changes from now on, or from a {@link Position} on.
    */
   public Watch<V> watch(KeyRange keys, WatchOption... options) {
     var request = Watch.request(keys, options).setDatabase(async.view.database());
@@ -62,24 +61,24 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   }
 
   /**
-   * Makes a lease and keeps it alive until it is closed. Should this program end or be cut off, the
-   * lease ends after the time to live, a second to 30 days, and what is attached to it is gone.
+   * Creates a lease and renews it until it is closed. If this program ends or loses its connection,
+   * the lease expires after the time to live, a second to 30 days, with its keys and locks.
    */
   public Lease lease(Duration ttl) {
     return Waiting.on(async.lease(ttl));
   }
 
   /**
-   * Takes a lock that one program at a time holds, and waits for it as long as it takes. Should
-   * this program end or be cut off, the next one gets it after the time to live.
+   * Takes a lock that only one program can hold at a time, and waits for it indefinitely. If this
+   * program ends or loses its connection, the lock is released after the time to live.
    */
   public Lock lock(String name, Duration ttl) {
     return Waiting.on(async.lock(name, ttl));
   }
 
   /**
-   * Does the same, and waits at most so long; {@link LockHeldException} says that another one held
-   * the lock all the time.
+   * Does the same, and waits at most the given time; {@link LockHeldException} says that another
+   * lease held the lock for the whole wait.
    */
   public Lock lock(String name, Duration ttl, Duration wait) {
     return Waiting.on(async.lock(name, ttl, wait));
@@ -90,8 +89,8 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   }
 
   /**
-   * Ends the leases and watches that are open, and closes all connections: also those of clients
-   * that were made of this one.
+   * Ends all open leases and watches, and closes all connections: also those of clients that were
+   * made of this one.
    */
   @Override
   public void close() {
@@ -125,13 +124,13 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       return this;
     }
 
-    /** Calls as an ACL user instead of the default one. */
+    /** Connects as an ACL user other than the default one. */
     public Builder user(String name) {
       this.user = Objects.requireNonNull(name);
       return this;
     }
 
-    /** Proves who asks; without a user, gRPC carries printable ASCII alone. */
+    /** The password. Without a user, it must be printable ASCII. */
     public Builder password(String password) {
       this.password = Objects.requireNonNull(password);
       return this;
@@ -144,8 +143,8 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     }
 
     /**
-     * Bounds a call with all of its attempts (10 seconds by default), and one attempt (3 seconds):
-     * a node that hangs is left after that, and after a third of it when asked who leads.
+     * Limits a call, including its retries (10 seconds by default), and one attempt (3 seconds):
+     * the client then tries another node. Asking for the leader gets a third of that.
      */
     public Builder timeout(Duration call, Duration attempt) {
       settings =
@@ -154,7 +153,9 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       return this;
     }
 
-    /** Bounds the pause before the second attempt (20 ms by default) and before any (0.5 s). */
+    /**
+     * Limits the backoff before the first retry (20 ms by default) and before any retry (0.5 s).
+     */
     public Builder pauses(Duration first, Duration longest) {
       settings =
           new Settings(
@@ -162,7 +163,7 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       return this;
     }
 
-    /** Sends writes without ids: one whose outcome is unknown is not repeated then. */
+    /** Sends writes without ids: a write with an unknown outcome is then not retried. */
     public Builder withoutRequestIds() {
       settings =
           new Settings(

@@ -4,7 +4,7 @@ import io.grpc.Status;
 import java.util.Map;
 
 /**
- * What a call or a command failed with. Its class says what may be concluded.
+ * What a call or a command failed with. Its class says whether the request was applied.
  *
  * <pre>
  * RedanException
@@ -42,14 +42,14 @@ public abstract sealed class RedanException extends RuntimeException
     return code;
   }
 
-  /** Returns why, such as WRONG_TYPE; empty if no node said so. */
+  /** Returns the reason, such as WRONG_TYPE; empty if the error is not from a node. */
   public String reason() {
     return reason;
   }
 
   /**
-   * Returns what else the node said, such as {@code prefix}, the first word of the error that a
-   * Redis client would see.
+   * Returns further details from the node, such as {@code prefix}, the first word of the error that
+   * a Redis client would see.
    */
   public Map<String, String> metadata() {
     return metadata == null ? Map.of() : metadata;

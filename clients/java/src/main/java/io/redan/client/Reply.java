@@ -35,7 +35,7 @@ public final class Reply {
     answered();
   }
 
-  /** Tells whether the reply is nothing, as for a key that does not exist. */
+  /** Returns whether the reply is nothing, as for a key that does not exist. */
   public boolean isNull() {
     var kind = answered().getKindCase();
     return kind == Value.KindCase.NULL || kind == Value.KindCase.KIND_NOT_SET;
@@ -69,7 +69,7 @@ public final class Reply {
     };
   }
 
-  /** Returns a whole number. */
+  /** Returns an integer. */
   public long integer() {
     if (answered().getKindCase() != Value.KindCase.INTEGER) {
       throw other("integer");
@@ -86,7 +86,7 @@ public final class Reply {
     };
   }
 
-  /** Returns a truth value; commands that answer 1 or 0 have one too. */
+  /** Returns a boolean; commands that answer 1 or 0 have one too. */
   public boolean truth() {
     return switch (answered().getKindCase()) {
       case BOOLEAN -> value.getBoolean();
@@ -130,7 +130,7 @@ public final class Reply {
     return new IllegalStateException("the reply is no " + wanted + " but " + this);
   }
 
-  /** Returns the reply for people. */
+  /** Returns the reply as human-readable text. */
   @Override
   public String toString() {
     if (error != null) {

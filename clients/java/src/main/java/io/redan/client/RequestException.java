@@ -3,7 +3,7 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** The request is wrong: the same one fails again. */
+/** The request is invalid, so a retry fails too. */
 public sealed class RequestException extends RedanException
     permits AuthenticationException, CompactedException, LeaseLostException {
   private static final long serialVersionUID = 1;

@@ -63,15 +63,12 @@ final class Routes {
         "'" + address + "' is no address; host:port is one, [::1]:7400 too");
   }
 
-  /** Returns whom to ask, "" if it has to be found out first. */
+  /** Returns the node to ask, "" if it has to be found out first. */
   synchronized String target() {
     return target;
   }
 
-  /**
-   * Returns whom to ask for Status, in order: those that failed of late come last, the latest at
-   * the end.
-   */
+  /** Returns the nodes to ask for Status, with those that failed recently last. */
   synchronized List<String> candidates(long now) {
     var known = new LinkedHashSet<>(given);
     known.addAll(members);
@@ -89,7 +86,7 @@ final class Routes {
     }
   }
 
-  /** Notes what the node at an address said of the cluster, and returns whom to ask. */
+  /** Notes what the node at an address said of the cluster, and returns the node to ask. */
   synchronized String learned(String address, StatusResponse status, long now) {
     members =
         status.getMembersList().stream()

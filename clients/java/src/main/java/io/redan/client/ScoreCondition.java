@@ -1,16 +1,16 @@
 package io.redan.client;
 
-/** What must hold of a member for its score to be set. */
+/** The condition for setting a member's score. */
 public enum ScoreCondition {
   /** Nothing. */
   ALWAYS(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_UNSPECIFIED),
-  /** The member is not there. */
+  /** The member does not exist. */
   IF_ABSENT(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_IF_ABSENT),
-  /** The member is there. */
+  /** The member exists. */
   IF_PRESENT(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_IF_PRESENT),
-  /** The member is not there, or has a lower score. */
+  /** The member does not exist, or has a lower score. */
   IF_GREATER(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_IF_GREATER),
-  /** The member is not there, or has a higher score. */
+  /** The member does not exist, or has a higher score. */
   IF_LESS(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_IF_LESS);
 
   final io.redan.kv.v1.ScoreCondition sent;

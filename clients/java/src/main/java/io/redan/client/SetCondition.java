@@ -1,6 +1,6 @@
 package io.redan.client;
 
-/** What must hold of a key for a string to be stored. */
+/** The condition for storing a string. */
 public enum SetCondition implements SetOption {
   /** The key does not exist. */
   IF_ABSENT(io.redan.kv.v1.SetCondition.SET_CONDITION_IF_ABSENT, "NX"),

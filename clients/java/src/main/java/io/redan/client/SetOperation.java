@@ -1,6 +1,6 @@
 package io.redan.client;
 
-/** What is made of several sets. */
+/** How sets are combined. */
 public enum SetOperation {
   /** The members of any of them. */
   UNION(io.redan.kv.v1.SetOperation.SET_OPERATION_UNSPECIFIED),

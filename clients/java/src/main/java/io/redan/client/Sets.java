@@ -7,18 +7,18 @@ import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
 
-/** What the client does with sets and sorted sets. One that loses its last member is gone. */
+/** The client's methods for sets and sorted sets. A set is deleted with its last member. */
 abstract class Sets<V> extends Collections<V> {
   Sets(AsyncRedanClient<V> async) {
     super(async);
   }
 
-  /** Adds members to a set in one step and returns how many are new. */
+  /** Adds members to a set atomically and returns how many are new. */
   public long setAdd(String key, String... members) {
     return Waiting.on(async.setAdd(key, members));
   }
 
-  /** Removes members of a set in one step and returns how many there were. */
+  /** Removes members of a set atomically and returns how many were removed. */
   public long setRemove(String key, String... members) {
     return Waiting.on(async.setRemove(key, members));
   }
@@ -28,7 +28,7 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.setContains(key, members));
   }
 
-  /** Returns all members of a set, read in one step. */
+  /** Returns all members of a set, read atomically. */
   public Set<String> setMembers(String key) {
     return Waiting.on(async.setMembers(key));
   }
@@ -38,45 +38,48 @@ abstract class Sets<V> extends Collections<V> {
     return new Pages<>(page -> async.setScan(key, match, page));
   }
 
-  /** Takes up to so many random members out of a set. */
+  /** Takes up to the given number of random members out of a set. */
   public Set<String> setPop(String key, int count) {
     return Waiting.on(async.setPop(key, count));
   }
 
-  /** Returns what is made of some sets. */
+  /** Returns the union, intersection or difference of sets. */
   public Set<String> setCombine(SetOperation operation, String... keys) {
     return Waiting.on(async.setCombine(operation, keys));
   }
 
-  /** Stores at a key what is made of some sets, and returns how many members that has. */
+  /**
+   * Stores at a key the union, intersection or difference of sets, and returns its number of
+   * members.
+   */
   public long setStore(String destination, SetOperation operation, String... keys) {
     return Waiting.on(async.setStore(destination, operation, keys));
   }
 
-  /** Gives a member of a sorted set its score and tells whether that is new. */
+  /** Sets the score of a member, and returns whether that has changed anything. */
   public boolean sortedSetAdd(String key, String member, double score) {
     return Waiting.on(async.sortedSetAdd(key, member, score));
   }
 
   /**
-   * Gives members their scores in one step, under a condition, and returns how many are new or have
-   * another score.
+   * Sets the scores of members atomically, under a condition, and returns how many were added or
+   * changed.
    */
   public long sortedSetAdd(String key, Map<String, Double> scores, ScoreCondition condition) {
     return Waiting.on(async.sortedSetAdd(key, scores, condition));
   }
 
-  /** Adds to the score of a member, 0 without one, and returns the sum. */
+  /** Adds to the score of a member, which is 0 if missing, and returns the sum. */
   public double sortedSetIncrement(String key, String member, double delta) {
     return Waiting.on(async.sortedSetIncrement(key, member, delta));
   }
 
-  /** Removes members in one step and returns how many there were. */
+  /** Removes members atomically and returns how many were removed. */
   public long sortedSetRemove(String key, String... members) {
     return Waiting.on(async.sortedSetRemove(key, members));
   }
 
-  /** Removes the members in a range, which must not be all, and returns how many there were. */
+  /** Removes the members in a range, which must not be all, and returns how many were removed. */
   public long sortedSetRemove(String key, Members which) {
     return Waiting.on(async.sortedSetRemove(key, which));
   }
@@ -87,8 +90,8 @@ abstract class Sets<V> extends Collections<V> {
   }
 
   /**
-   * Returns at which place a member stands, from 0 and the lowest score, or the highest if
-   * reversed; empty if it does not.
+   * Returns the rank of a member, counted from 0 at the lowest score, or the highest if reversed;
+   * empty if it is missing.
    */
   public OptionalLong sortedSetRank(String key, String member, boolean reversed) {
     return Waiting.on(async.sortedSetRank(key, member, reversed));
@@ -104,7 +107,7 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.sortedSetCount(key, which));
   }
 
-  /** Takes up to so many members with the lowest scores, or the highest. */
+  /** Takes up to the given number of members with the lowest scores, or the highest. */
   public List<Scored> sortedSetPop(String key, boolean highest, int count) {
     return Waiting.on(async.sortedSetPop(key, highest, count));
   }

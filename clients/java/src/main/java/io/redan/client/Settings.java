@@ -4,11 +4,11 @@ import java.time.Duration;
 import java.util.Objects;
 
 /**
- * How long and how often.
+ * Timeouts and backoff.
  *
- * @param timeout for a call, with all of its attempts
- * @param attemptTimeout for one attempt: a node that hangs is left after that, and after a third of
- *     it when asked who leads
+ * @param timeout for a call, including its retries
+ * @param attemptTimeout for one attempt: the client then tries another node. Asking for the leader
+ *     gets a third of that
  * @param firstPause before the second attempt, at most; an election takes some tenths of a second
  * @param longestPause before any attempt, at most
  * @param requestIds whether writes carry one; without, none is repeated whose outcome is unknown
@@ -27,7 +27,7 @@ record Settings(
           Duration.ofMillis(500),
           true);
 
-  /** Returns the same with time limits that are not longer than these. */
+  /** Returns the same with timeouts of at most these. */
   Settings within(Duration most, Duration mostOfAttempt) {
     return new Settings(
         timeout.compareTo(most) < 0 ? timeout : most,

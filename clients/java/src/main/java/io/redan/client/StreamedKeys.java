@@ -19,9 +19,9 @@ import java.util.stream.StreamSupport;
 /**
  * All keys as one stream of the server.
  *
- * <p>A stream that breaks goes on at any node behind its last response, and the time limit of a
- * call counts from such a break. The stream has no deadline: a node may be silent for long where
- * few keys match, and the connection notices a dead one.
+ * <p>A broken stream resumes on any node after its last response, and the time limit of a call
+ * counts from such a break. The stream has no expiry time: a node may be silent for long where few
+ * keys match, and the connection notices a dead one.
  */
 final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
   private final Caller caller;

@@ -8,7 +8,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.stream.Stream;
 
-/** What the client does with keys and strings. */
+/** The client's methods for keys and strings. */
 abstract class Strings<V> {
   final AsyncRedanClient<V> async;
 
@@ -21,27 +21,27 @@ abstract class Strings<V> {
     return Waiting.on(async.get(key));
   }
 
-  /** Returns a key of any type together with its version, which a transaction can expect. */
+  /** Returns a key of any type together with its version, which a transaction can compare. */
   public Versioned<V> getVersioned(String key) {
     return Waiting.on(async.getVersioned(key));
   }
 
-  /** Returns the version of a key, 0 if it does not exist. Every change makes it greater. */
+  /** Returns the version of a key, 0 if it does not exist. Every change increases it. */
   public long version(String key) {
     return Waiting.on(async.version(key));
   }
 
-  /** Stores a string and tells whether it was stored: not if a condition did not hold. */
+  /** Stores a string and returns whether it was stored: not if a condition did not hold. */
   public boolean set(String key, V value, SetOption... options) {
     return Waiting.on(async.set(key, value, options));
   }
 
-  /** Stores a string and returns the one that was there before, if there was one. */
+  /** Stores a string and returns the previous value, if there was one. */
   public Optional<V> swap(String key, V value, Expiry... expiry) {
     return Waiting.on(async.swap(key, value, expiry));
   }
 
-  /** Removes keys, of any type, in one step and returns how many there were. */
+  /** Removes keys, of any type atomically and returns how many were removed. */
   public long delete(String... keys) {
     return Waiting.on(async.delete(keys));
   }
@@ -51,60 +51,60 @@ abstract class Strings<V> {
     return Waiting.on(async.exists(keys));
   }
 
-  /** Adds 1 to the integer at a key, 0 without one, and returns the sum. */
+  /** Adds 1 to the integer at a key, which is 0 if missing, and returns the sum. */
   public long increment(String key) {
     return Waiting.on(async.increment(key));
   }
 
-  /** Adds to the integer at a key, 0 without one, and returns the sum. */
+  /** Adds to the integer at a key, which is 0 if missing, and returns the sum. */
   public long increment(String key, long delta) {
     return Waiting.on(async.increment(key, delta));
   }
 
-  /** Lets a key expire after a while and tells whether it will: not without the key. */
+  /** Sets the TTL of a key, and returns false if the key does not exist. */
   public boolean expire(String key, Duration ttl) {
     return Waiting.on(async.expire(key, ttl));
   }
 
-  /** Lets a key expire, under a condition, and tells whether it will. */
+  /** Sets the expiry time of a key under a condition, and returns whether it was set. */
   public boolean expire(String key, Expiry expiry, ExpireCondition condition) {
     return Waiting.on(async.expire(key, expiry, condition));
   }
 
-  /** Takes the deadline of a key away and tells whether there was one. */
+  /** Removes the expiry time of a key and returns whether there was one. */
   public boolean persist(String key) {
     return Waiting.on(async.persist(key));
   }
 
   /**
-   * Returns how long a key still lives, {@link Expiry#NEVER} without a deadline; empty without the
-   * key.
+   * Returns the TTL of a key, {@link Expiry#NEVER} if there is none; empty if the key does not
+   * exist.
    */
   public Optional<Duration> ttl(String key) {
     return Waiting.on(async.ttl(key));
   }
 
   /**
-   * Returns those of some keys that hold strings, with these, in the order asked for and read in
-   * one step.
+   * Returns those of some keys that hold strings, with these, in the order asked for and read
+   * atomically.
    */
   public Map<String, V> getMany(String... keys) {
     return Waiting.on(async.getMany(keys));
   }
 
-  /** Stores several strings in one step. */
+  /** Stores several strings atomically. */
   public void setMany(Map<String, V> entries) {
     Waiting.on(async.setMany(entries));
   }
 
-  /** Stores several strings in one step if none of the keys exists, and tells whether it did. */
+  /** Stores several strings atomically if none of the keys exists, and returns whether it did. */
   public boolean setManyIfAbsent(Map<String, V> entries) {
     return Waiting.on(async.setManyIfAbsent(entries));
   }
 
   /**
-   * Returns the keys that match a pattern of Redis's glob style, all with an empty one. A key that
-   * is there from the beginning to the end is returned at least once.
+   * Returns the keys that match a Redis glob pattern, all with an empty one. A key that exists
+   * throughout the iteration is returned at least once.
    */
   public Pages<String> scan(String match) {
     return new Pages<>(page -> async.scan(match, page));
@@ -117,7 +117,7 @@ abstract class Strings<V> {
 
   /**
    * Returns what {@link #scan} returns, from one stream of the server instead of a call for each
-   * page. A stream that breaks goes on at any node. Close the stream unless you read it to its end.
+   * page. A broken stream resumes on any node. Close the stream unless you read it to its end.
    */
   public Stream<String> scanStream(String match) {
     return streamed(match, false).map(entry -> Text.decoded(entry.getKey()));
@@ -144,7 +144,7 @@ abstract class Strings<V> {
     return async.pipeline();
   }
 
-  /** Returns how the cluster stands, as one of its nodes sees it. */
+  /** Returns the status of the cluster, as one of its nodes sees it. */
   public StatusResponse status() {
     return Waiting.on(async.status());
   }

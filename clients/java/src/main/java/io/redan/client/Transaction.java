@@ -8,14 +8,14 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * What is expected of keys, and commands for either case. They run as a whole, with nothing of
- * others in between. It is used by one thread at a time.
+ * Conditions on keys, and the commands to run if they hold or fail. They run atomically. It is used
+ * by one thread at a time.
  */
 public final class Transaction<V> {
   /**
-   * What became of a transaction.
+   * The result of a transaction.
    *
-   * @param isSuccess whether all was as expected, so that the commands of {@link
+   * @param isSuccess whether all conditions held, so that the commands of {@link
    *     Transaction#success} ran
    * @param replies one for each command that ran, in order
    */
@@ -33,13 +33,13 @@ public final class Transaction<V> {
     return expectValue(key, Comparison.EQUAL, value);
   }
 
-  /** Expects that the string at a key compares so with this one. */
+  /** Expects that the string at a key compares with this one in the given way. */
   public Transaction<V> expectValue(String key, Comparison comparison, V value) {
     return expect(
         key, Compare.newBuilder().setValue(calls.encoded(value)).setResult(comparison.sent));
   }
 
-  /** Expects that a key exists, of whatever type, or that it does not. */
+  /** Expects that a key exists, of any type, or that it does not. */
   public Transaction<V> expectExists(String key, boolean exists) {
     return expect(key, Compare.newBuilder().setExists(exists));
   }
@@ -55,7 +55,7 @@ public final class Transaction<V> {
         key, Compare.newBuilder().setVersion(version).setResult(Comparison.NOT_EQUAL.sent));
   }
 
-  /** Expects that a lock is held with this token: who writes still holds it. */
+  /** Expects that a lock is still held with this fencing token. */
   public Transaction<V> expectLock(String name, long token) {
     return expect(name, Compare.newBuilder().setLockToken(token));
   }
@@ -66,7 +66,7 @@ public final class Transaction<V> {
   }
 
   /**
-   * Adds a command to run if all is as expected; arguments are those of {@link
+   * Adds a command to run if all conditions hold; arguments are those of {@link
    * RedanClient#execute}.
    */
   public Transaction<V> success(Object... words) {
@@ -74,7 +74,7 @@ public final class Transaction<V> {
     return this;
   }
 
-  /** Adds a command to run if anything is not as expected. */
+  /** Adds a command to run if any condition fails. */
   public Transaction<V> failure(Object... words) {
     request.addFailure(Command.newBuilder().addAllArgs(Commands.encoded(words)));
     return this;
@@ -83,8 +83,8 @@ public final class Transaction<V> {
   /**
    * Runs the transaction.
    *
-   * @throws RedanException the error of the first command that failed, if one did; the others ran
-   *     nevertheless
+   * @throws RedanException the error of the first command that failed, if one did; the others still
+   *     ran
    */
   public Result execute() {
     var result = executeEach();

@@ -23,12 +23,12 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * Tells of changes of keys as they happen, until it is closed. It is made by {@link
+ * Reports changes of keys as they happen, until it is closed. It is created by {@link
  * RedanClient#watch}.
  *
- * <p>One that lost its node goes on at another one where it was: no change is missing and none
- * comes twice. It fails when no node answers within the time limit of a call; whoever asks for the
- * next change then lets it try again. One thread at a time takes the changes; any may close it.
+ * <p>If its node fails, it resumes on another one, without missing or repeating a change. It fails
+ * when no node answers within the time limit of a call; asking for the next change then tries
+ * again. One thread at a time takes the changes; any may close it.
  */
 public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private final AsyncCalls<V> calls;
@@ -78,7 +78,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   }
 
   /**
-   * Returns the place behind the last change that was told: another watch goes on there, also in
+   * Returns the position after the last reported change. Another watch can resume there, also in
    * another process.
    */
   public Position position() {
@@ -88,7 +88,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
         : new Position(request.getStart().getIndex(), request.getStart().getPlace());
   }
 
-  /** Returns the changes from the last one on that was told. */
+  /** Returns the changes after the last reported one. */
   @Override
   public Iterator<Change<V>> iterator() {
     return new Iterator<>() {
@@ -159,7 +159,9 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
     }
   }
 
-  /** Returns whom to ask: the leader, but if changes are missing there, each other node once. */
+  /**
+   * Returns the node to ask: the leader, but if changes are missing there, each other node once.
+   */
   private String choose(Attempts attempts) {
     if (!owners.isEmpty()) {
       return owners.remove();

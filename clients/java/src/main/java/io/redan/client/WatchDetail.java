@@ -1,6 +1,6 @@
 package io.redan.client;
 
-/** What a watch tells of a change, beside what the key holds now. */
+/** What a watch reports of a change, beside the new value. */
 public enum WatchDetail implements WatchOption {
   /** What the key held before. */
   PREVIOUS

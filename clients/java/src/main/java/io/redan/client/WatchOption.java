@@ -1,4 +1,6 @@
 package io.redan.client;
 
-/** What a watch tells: from which {@link Position} on, and whether what keys held before. */
+/**
+ * The options of a watch: from which {@link Position} on, and whether to report previous values.
+ */
 public sealed interface WatchOption permits Position, WatchDetail {}
