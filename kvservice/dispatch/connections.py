@@ -184,7 +184,7 @@ class Connections:
         if raw is None and spec.is_write:
             # The log stores writes as RESP.
             raw = encode_commands(commands)
-        if (raw is None or len(raw) > self._short_bytes) and self._may_be_too_long(commands):
+        if (raw is None or len(raw) > self._short_bytes) and self._may_be_too_long(spec, commands):
             self._submit_mixed(session, commands, arrived_ns)
         elif spec.is_write:
             assert raw is not None
@@ -232,10 +232,17 @@ class Connections:
         level = self._machine.level
         return level < NEWEST_OPTIONS_LEVEL and (not are_alike(commands) or max(map(find_level, commands)) > level)
 
-    def _may_be_too_long(self, commands: list[Args]) -> bool:
+    def _may_be_too_long(self, spec: CommandSpec, commands: list[Args]) -> bool:
         """Return whether a key or a command might exceed its limit. The commands have equally many arguments."""
         longest = max(map(len, chain.from_iterable(commands)))
-        return longest > self._key_bytes_max or longest * len(commands[0]) > CARRIED_BYTES_MAX
+        if longest * len(commands[0]) > CARRIED_BYTES_MAX:
+            return True
+        if longest <= self._key_bytes_max:
+            return False
+        # A long argument is usually a value. Finding keys other than by position can raise an error.
+        return spec.find_keys is not None or any(
+            len(key) > self._key_bytes_max for args in commands for key in spec.keys_of(args)
+        )
 
     def submit_scripts(self, batch: list[Pipeline], arrived_ns: int) -> list[Pipeline]:
         """Enqueue the pipelines of one script command that are sure to be admitted; return the others. Hot path.

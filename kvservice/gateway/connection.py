@@ -30,7 +30,7 @@ from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.limits import Limits
-from kvservice.protocol.parser import Parser
+from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Routing, Session
@@ -160,17 +160,18 @@ class Connection(Session, asyncio.Protocol):
         stats.net_input_bytes += size
         stats.reads += 1
         self.last_active_s = self._loop.time()
-        if size > READ_SLICE_BYTES:
+        if size <= READ_SLICE_BYTES:
+            self._submit(self._parser.feed(data, self.authenticated))
+        elif self.authenticated and (parsed := self._parser.read_long_command(data)) is not None:
+            self._submit(parsed)
+        else:
             # A large read is parsed one slice per event-loop iteration, so that other clients are not starved.
             self._unread = memoryview(data)
             self._pause_reading()
             self._read_slice()
-        else:
-            self._read(data)
 
-    def _read(self, data: bytes) -> None:
-        """Parse bytes and submit their commands. Hot path."""
-        parsed = self._parser.feed(data, self.authenticated)
+    def _submit(self, parsed: Parsed) -> None:
+        """Submit the commands of some input. Hot path."""
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
             self._connections.submit(self, parsed.commands, parsed.raw, parsed.are_alike)
@@ -190,9 +191,13 @@ class Connection(Session, asyncio.Protocol):
         if self._is_closing or self.is_closed:
             self._unread = memoryview(b"")
             return
-        length = max(READ_SLICE_BYTES, self._parser.missing_bytes)
-        data, self._unread = bytes(self._unread[:length]), self._unread[length:]
-        self._read(data)
+        parser, missing_bytes = self._parser, self._parser.missing_bytes
+        length = max(READ_SLICE_BYTES, missing_bytes)
+        data, self._unread = self._unread[:length], self._unread[length:]
+        if length == missing_bytes:
+            self._submit(parser.continue_argument(data, self.authenticated))
+        else:
+            self._submit(parser.feed(bytes(data), self.authenticated))
         self._resume_reading()
 
     def eof_received(self) -> bool:

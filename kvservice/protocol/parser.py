@@ -144,6 +144,21 @@ class Parser:
             return self._read_many(chunk)
         return self._resume(chunk, authenticated)
 
+    def read_long_command(self, chunk: bytes) -> Parsed | None:
+        """Return a long chunk of an authenticated client, without buffering it, if it is exactly one command."""
+        limits = self._limits
+        is_within_limits = len(chunk) <= min(
+            limits.bulk_bytes_max, limits.query_buffer_bytes_max // HELD_PER_RECEIVED_MAX
+        )
+        if compiled is None or self._strict is not None or not is_within_limits:
+            return None
+        command = compiled.one_command(chunk)
+        return None if command is None else Parsed([command], chunk)
+
+    def continue_argument(self, piece: memoryview, authenticated: bool) -> Parsed:
+        """Like ``feed``, for at most ``missing_bytes``, without a copy."""
+        return self._resume(piece, authenticated)
+
     def _read_many(self, chunk: bytes) -> Parsed:
         limits = self._limits
         # Case e: inline commands.
@@ -181,7 +196,7 @@ class Parser:
             return Parsed(commands, chunk)
         return self._parse_strictly(chunk[len(encoded) :], commands, encoded)
 
-    def _resume(self, chunk: bytes, authenticated: bool) -> Parsed:
+    def _resume(self, chunk: bytes | memoryview, authenticated: bool) -> Parsed:
         """Finish the incomplete command with the strict parser, then return to the fast readers."""
         strict = self._strict
         if strict is None or not authenticated:
@@ -200,7 +215,9 @@ class Parser:
         parsed = self.feed(rest)
         return Parsed([command, *parsed.commands], None, parsed.error) if command else parsed
 
-    def _parse_strictly(self, chunk: bytes, commands: list[Args], raw: bytes, authenticated: bool = True) -> Parsed:
+    def _parse_strictly(
+        self, chunk: bytes | memoryview, commands: list[Args], raw: bytes, authenticated: bool = True
+    ) -> Parsed:
         """Parse a chunk with the strict parser, appending to ``commands``, which are already read from ``raw``."""
         strict = self._strict or StrictParser(self._limits)
         self._strict = strict

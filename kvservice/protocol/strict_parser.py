@@ -118,7 +118,7 @@ class StrictParser:
         """Whether nothing is held: the next byte starts a command."""
         return not self._missing and self._at == len(self._buffer)
 
-    def feed(self, chunk: bytes, authenticated: bool = True) -> None:
+    def feed(self, chunk: bytes | memoryview, authenticated: bool = True) -> None:
         """Buffer received bytes.
 
         Raises ProtocolError if the current command is too large for an unauthenticated client.

@@ -20,7 +20,7 @@ from kvservice.dispatch.runner import Runner
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
-from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.session import Session
 from replication.core.messages import Entry, EntryKind
@@ -111,13 +111,6 @@ class SentCalls:
         answered: list[tuple[int, PendingCall]] = []
         done = db = 0
         for call_id, waiting, where, length in sent:
-            is_whole = waiting.call.session.away == 1 and length == len(waiting.commands)
-            # With shards, a SET is refused if its slot has moved.
-            if is_whole and machine.shards.owned is None and _only_sets(waiting.call):
-                # The leader refused none of them, or they would be shorter. They are stored faster with the others.
-                waiting.replies = [OK] * len(waiting.call.commands)
-                answered.append((call_id, waiting))
-                continue
             start = where if isinstance(where, int) else 0
             if done < start:
                 db = machine.replay(payload[done:start], db)
@@ -154,11 +147,6 @@ class SentCalls:
             return self._machine.execute(call.db, call.specs, call.commands)
         finally:
             self._runner.running = None
-
-
-def _only_sets(call: Call) -> bool:
-    """Return whether a call has plain SETs only, whose reply is known."""
-    return call.spec is not None and call.spec.name == "set" and set(map(len, call.commands)) == {3}
 
 
 def _is_not_kept(reply: Reply) -> bool:

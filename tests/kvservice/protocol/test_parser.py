@@ -88,6 +88,20 @@ def test_whole_commands_come_with_bytes_for_the_log(commands: list[list[bytes]])
     assert (list(map(list, result.commands)), result.raw, result.error) == (commands, encoded, None)
 
 
+def test_a_long_command_is_read_at_once_only_if_it_is_whole_and_within_the_limits():
+    command = [b"SET", b"k", b"*3\r\n" * 10_000]
+    chunk = encode_command(command)
+    result = Parser(Limits()).read_long_command(chunk)
+    assert result == (None if parser_module.compiled is None else parser_module.Parsed([command], chunk))
+    for other in (chunk[:-1], chunk + GET, chunk[:-2] + b"xx"):
+        assert Parser(Limits()).read_long_command(other) is None
+    for limits in (Limits(bulk_bytes_max=30_000), Limits(query_buffer_bytes_max=30_000)):
+        assert Parser(limits).read_long_command(chunk) is None
+    within_a_command = Parser(Limits())
+    within_a_command.feed(b"*2\r\n$4\r\nECHO\r\n$90000\r\n")
+    assert within_a_command.read_long_command(chunk) is None
+
+
 def test_each_way_of_reading_is_taken_where_it_should_be() -> None:
     short, many, marked = GET, GET * 20, encode_command([b"SET", b"k", b"a=b"]) * 20
     parser = Parser(Limits())
