@@ -174,7 +174,7 @@ class Connection(Session, asyncio.Protocol):
         """Submit the commands of some input. Hot path."""
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
-            self._connections.submit(self, parsed.commands, parsed.raw, parsed.are_alike)
+            self._connections.submit(self, parsed.commands, parsed.raw)
         # Skip the accounting in the common case: complete commands, nothing buffered before and no open MULTI.
         if self._buffered_bytes or not parsed.commands or self.transaction is not None:
             self._count_buffers()

@@ -10,8 +10,8 @@ responses to all earlier batches. A client that does not read is not read from: 
 client gets the status after the response that is being sent.
 Leaves to the caller: admitting the call and sending its status.
 
-Cost, with batches of 256 and 64-byte values: a SET takes 1.8 us in all, of which 470 ns is decoding (220 ns for uniform
-batches, grpc/batch_wire), 40 ns validation and 90 ns encoding the reply. Each batch adds about 300 us, so the call pays
+Cost, with batches of 256 and 64-byte values: a SET takes 2 us in all, of which 470 ns is decoding,
+40 ns validation and 90 ns encoding the reply. Each batch adds about 300 us, so the call pays
 off from about 64 commands per batch. RESP in a bytes field would save a third, but would add a second format with its
 own validation to the API.
 """
@@ -26,7 +26,6 @@ from google.protobuf.message import DecodeError
 
 from kvservice.errors import RedanError, RequestError
 from kvservice.grpc.backend import Backend, SessionEnded
-from kvservice.grpc.batch_wire import read_uniform_batch
 from kvservice.grpc.calls import CallContext, Gate, NotAMessage
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.convert import encode_values
@@ -192,9 +191,6 @@ class Pipeline:
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:
     """Decode a batch into the request, its commands and their request ids (may be empty). Raise NotAMessage."""
     try:
-        uniform = read_uniform_batch(raw)
-        if uniform is not None:
-            return *uniform, []
         request = kv_pb2.PipelineRequest.FromString(raw)
     except DecodeError:
         raise NotAMessage("the request is not a redan.kv.v1.PipelineRequest") from None

@@ -249,8 +249,8 @@ def decode_commands(payload: bytes) -> list[list[bytes]]:
         return [args]
     commands: list[list[bytes]] = []
     try:
-        for group, alike in groups_of(payload + b":%d\r\n" % _END_MARK):
-            commands += map(list, group) if alike else cast("list[list[bytes]]", group)
+        for group in groups_of(payload + b":%d\r\n" % _END_MARK):
+            commands += cast("list[list[bytes]]", group)
     except hiredis.ProtocolError as error:
         raise ValueError(f"stored commands do not parse: {error}") from error
     if not commands or cast("object", commands.pop()) != _END_MARK:

@@ -1,6 +1,6 @@
 """The fast RESP parser: uses C routines for well-formed input, and ``StrictParser`` for everything else.
 
-Five fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
+Four fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
 
 a. One short command: split at every CRLF, take every second piece as an argument, and compare each header with the one
    that the argument's length requires. If all match, the chunk is the canonical encoding of that command.
@@ -9,11 +9,9 @@ b. Many commands, with no RESP3 type byte anywhere: hiredis reads them. A secret
    comes back as the last item only if the chunk ends between commands. Every item must be a non-empty list of bytes.
    The bytes ``( + = % > | ~`` are excluded because hiredis also returns those types as bytes or lists. It skips the two
    bytes after a bulk string unchecked, so searching only at line starts would miss them.
-c. Many commands of one shape (same name and argument lengths), with one of those bytes in a value or an incomplete last
-   command: split at fixed offsets (protocol/uniform). The remainder goes to the strict parser.
-d. As c, but with different shapes: hiredis reads the complete commands, and encoding them again must reproduce the
-   start of the chunk.
-e. Only inline commands, without quotes, unusual whitespace, NUL, HTTP keywords or the first byte of a TLS hello: split
+c. Many commands, with one of those bytes in a value or an incomplete last command: hiredis reads the complete commands,
+   and encoding them again must reproduce the start of the chunk. The remainder goes to the strict parser.
+d. Only inline commands, without quotes, unusual whitespace, NUL, HTTP keywords or the first byte of a TLS hello: split
    into lines and then at whitespace.
 
 Guarantees: the result equals that of ``StrictParser`` for any bytes, however they are split into chunks. Memory has the
@@ -22,7 +20,7 @@ claim more than the chunk can hold. ``decode_commands(raw)`` equals ``commands``
 it is. In case b the two bytes after an argument may differ from CRLF, which no reader checks.
 Leaves to the caller: running the commands, then sending ``error`` and closing without feeding more.
 Cost per command (CPython 3.11, 2-core cloud machine): a single GET 950 ns, SET 1,150 ns; GET at pipeline depth 64 310
-ns; SET of 64-byte values at depth 16 520 ns, with a ``=`` in each value 280 ns, or 860 ns if their lengths also differ.
+ns; SET of 64-byte values at depth 16 520 ns, or 860 ns with a ``=`` in each value.
 hiredis alone takes 160 to 220 ns of that.
 Reference: redis/src/networking.c; hiredis/read.c.
 """
@@ -48,7 +46,6 @@ from kvservice.protocol.limits import (
 )
 from kvservice.protocol.strict_parser import ProtocolError, StrictParser
 from kvservice.protocol.table import Args
-from kvservice.protocol.uniform import read_uniform
 
 _MULTIBULK: Final = ord("*")
 _LINE_FEED: Final = ord("\n")
@@ -90,8 +87,6 @@ class Parsed(Struct):
 
     An empty string means closing the connection without a message.
     """
-    are_alike: bool = False
-    """Whether the commands are known to have the same name and number of arguments."""
 
 
 class Parser:
@@ -161,7 +156,7 @@ class Parser:
 
     def _read_many(self, chunk: bytes) -> Parsed:
         limits = self._limits
-        # Case e: inline commands.
+        # Case d: inline commands.
         if not chunk.startswith(b"*"):
             lines = _read_lines(chunk)
             return Parsed(lines, None) if lines is not None else self._parse_strictly(chunk, [], b"")
@@ -169,20 +164,11 @@ class Parser:
         if len(chunk) * HELD_PER_RECEIVED_MAX > limits.query_buffer_bytes_max:
             return self._parse_strictly(chunk, [], b"")
         suits_hiredis = chunk[-1] == _LINE_FEED and not _has_type_marks(chunk)
-        if not suits_hiredis:
-            # Case c.
-            uniform, end = read_uniform(chunk)
-            if uniform:
-                return (
-                    Parsed(uniform, chunk, None, True)
-                    if end == len(chunk)
-                    else self._parse_strictly(chunk[end:], uniform, chunk[:end])
-                )
         # hiredis allocates whatever an array header claims, so it must not see implausible ones.
         large = _LARGE_HEADER.findall(chunk)
         if large and _claims_too_much(large, len(chunk)):
             return self._parse_strictly(chunk, [], b"")
-        # Case b, and case d if that does not apply.
+        # Case b, and case c if that does not apply.
         commands = _read_whole(chunk) if suits_hiredis else None
         encoded = chunk
         if commands is None:
@@ -297,7 +283,7 @@ def _claims_too_much(large: list[bytes], chunk_bytes: int) -> bool:
 
 
 def _read_lines(chunk: bytes) -> list[Args] | None:
-    """Read a chunk of whole inline commands without quotes (case e), else return None."""
+    """Read a chunk of whole inline commands without quotes (case d), else return None."""
     if (
         chunk[-1:] != b"\n"
         or chunk.find(b"\n*") >= 0
@@ -331,7 +317,7 @@ def _has_type_marks(chunk: bytes) -> bool:
 
 
 def _read_prefix(chunk: bytes) -> tuple[list[Args], bytes]:
-    """Read the complete commands at the start of a chunk and their encoding (case d); nothing if not canonical."""
+    """Read the complete commands at the start of a chunk and their encoding (case c); nothing if not canonical."""
     reader = hiredis.Reader()
     try:
         reader.feed(chunk)

@@ -1,4 +1,4 @@
-"""Decodes the commands of a log entry in pieces: first a run of uniform commands, then the rest with hiredis.
+"""Decodes the commands of a log entry in pieces, with hiredis.
 
 hiredis moves its unread bytes to the front of its buffer after every 1,024 bytes, so feeding a whole payload takes
 quadratic time. Pieces also stay in the processor's cache until they have run. Replaying 64-byte SETs takes 940 ns each
@@ -19,7 +19,6 @@ from typing import Final
 import hiredis
 
 from kvservice.protocol.table import Args
-from kvservice.protocol.uniform import uniform_groups
 
 PIECE_BYTES: Final = 16 * 1024
 """Some 150 commands of 64 bytes; 8 to 64 KiB were equally fast."""
@@ -28,16 +27,10 @@ _CUT: Final = object()
 """What the reader returns when it needs more bytes. Not its usual False, which equals the integer 0."""
 
 
-def groups_of(payload: bytes) -> Iterator[tuple[list[Args], bool]]:
-    """Yield each piece's complete commands, possibly none, and whether they are known to be uniform. Hot path."""
-    end = 0
-    for commands, group_end in uniform_groups(payload):
-        yield commands, True
-        end = group_end
+def groups_of(payload: bytes) -> Iterator[list[Args]]:
+    """Yield each piece's complete commands, possibly none. Hot path."""
     size = len(payload)
-    if end == size:
-        return
     reader = hiredis.Reader(notEnoughData=_CUT)
-    for start in range(end, size, PIECE_BYTES):
+    for start in range(0, size, PIECE_BYTES):
         reader.feed(payload, start, min(PIECE_BYTES, size - start))
-        yield list(iter(reader.gets, _CUT)), False
+        yield list(iter(reader.gets, _CUT))

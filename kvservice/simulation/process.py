@@ -385,7 +385,7 @@ class Process:
         assert parsed.error is None, parsed.error
         if parsed.commands:
             session.last_name = parsed.commands[-1][0]
-            self.state.connections.submit(session, parsed.commands, parsed.raw, parsed.are_alike)
+            self.state.connections.submit(session, parsed.commands, parsed.raw)
 
     def close_session(self, session: ClientSession) -> None:
         """Forget a connection that its client has closed."""

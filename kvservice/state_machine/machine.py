@@ -453,10 +453,10 @@ class Machine:
     def _replay_in_python(self, payload: bytes, db: int) -> int:
         # No client waits for these replies: with a negative budget, reads are skipped and no large reply is kept.
         with self.replies.replaced(-1):
-            for commands, alike in paced(groups_of(payload)):
+            for commands in paced(groups_of(payload)):
                 if not commands:
                     continue
-                spec = self._spec_of(commands[0]) if alike or are_alike(commands) else None
+                spec = self._spec_of(commands[0]) if are_alike(commands) else None
                 # One spec serves the whole group, unless the arguments select a database or a subcommand.
                 if spec is not None and spec.name != "select" and not spec.subcommands:
                     self.execute(db, spec, commands)

@@ -37,7 +37,7 @@ from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
 from tests.kvservice.dispatch.api_clients import ApiClients
 from tests.kvservice.gateway import test_front_twin
 from tests.kvservice.gateway.twin_nodes import SteppedNode
-from tests.kvservice.grpc import test_batch_wire, test_fast_path
+from tests.kvservice.grpc import test_fast_path
 from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.scripting.hosts import engine_with, evaluate
 from tests.kvservice.scripting.test_twins import PATTERN_PARTS
@@ -136,10 +136,9 @@ def test_rdb_files():
     fuzz("RDB", [content for content in inputs if len(content) < INPUT_BYTES_MAX], is_imported)
 
 
-def test_protobuf_between_nodes_and_of_pipelines():
+def test_protobuf_between_nodes():
     rng = Random(0)
     inputs = [wire.encode_request([test_wire_compiled.message(rng) for _ in range(2)]) for _ in range(100)]
-    inputs += [test_batch_wire.encoded(test_batch_wire.SETS[:count], count, 1) for count in (3, 20)] * 25
 
     def is_decoded(raw: bytes) -> bool:
         results = []
@@ -147,9 +146,9 @@ def test_protobuf_between_nodes_and_of_pipelines():
             with suppress(wire.WireError):
                 results.append(repr(tuple(decode(raw))))
         assert results in ([], results[:1] * 2)
-        return test_batch_wire.check(raw) or results
+        return bool(results)
 
-    fuzz("protobuf of peers and pipelines", inputs, is_decoded)
+    fuzz("protobuf of peers", inputs, is_decoded)
 
 
 def test_protobuf_of_get_and_set():

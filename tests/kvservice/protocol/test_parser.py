@@ -12,8 +12,6 @@ from kvservice.protocol.encoding import decode_commands, encode_command, encode_
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.strict_parser import StrictParser
-from kvservice.protocol.table import are_alike
-from kvservice.protocol.uniform import read_uniform
 from tests.harness.hostile import COMMANDS, FRAGMENTS, STREAMS, cut
 from tests.harness.work import CountedBuffer, steps_of
 from tests.kvservice.protocol.test_strict_parser import walked
@@ -30,7 +28,6 @@ def parsed(pieces: list[bytes], limits: Limits = LIMITS) -> tuple[list[list[byte
         result = parser.feed(piece)
         commands += map(list, result.commands)
         assert all(result.commands)
-        assert not result.are_alike or are_alike(result.commands)
         if result.raw is not None:
             assert decode_commands(result.raw) == list(map(list, result.commands)) != []
         if result.error is not None:
@@ -108,8 +105,6 @@ def test_each_way_of_reading_is_taken_where_it_should_be() -> None:
     assert parser_module._read_one(short) == [b"GET", b"key"]
     assert parser_module._read_one(many) is None
     assert parser_module._read_whole(many) == [[b"GET", b"key"]] * 20
-    assert read_uniform(marked + b"*3\r\n$3")[1] == len(marked)
-    assert read_uniform(marked + many) == ([], 0)
     assert parser_module._read_prefix(marked + many + b"*3\r\n$3")[1] == marked + many
     for chunk in (short, many, marked, marked + many):
         assert parser.feed(chunk).raw == chunk

@@ -23,13 +23,13 @@ COMMANDS = [
 @pytest.mark.parametrize("piece_bytes", [1, 2, 3, 7, 64, 500, 1 << 14])
 def test_commands_are_the_same_in_pieces_of_any_length(piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PIECE_BYTES", piece_bytes)
-    groups = [commands for commands, _ in groups_of(encode_commands(COMMANDS))]
+    groups = list(groups_of(encode_commands(COMMANDS)))
     assert list(chain.from_iterable(groups)) == COMMANDS
 
 
 def test_an_entry_is_read_in_several_groups() -> None:
     commands = [[b"SET", b"key:%d" % number, b"x" * 64] for number in range(1000)]
-    groups = [group for group, _ in groups_of(encode_commands(commands))]
+    groups = list(groups_of(encode_commands(commands)))
     assert list(chain.from_iterable(groups)) == commands
     assert max(map(len, groups)) < 200
 
