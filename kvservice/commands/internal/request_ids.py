@@ -96,8 +96,12 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return _for_digest(spec, first[0]) if context.tables.level >= LEVEL_4 else first[0]
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
-        with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
+        budget = context.replies
+        left, budget.left = budget.left, max(budget.bytes_max, MEASURED_BYTES_MAX)
+        try:
             reply = context.call(command)
+        finally:
+            budget.left = left
         _remember_unless_refused(context, spec, args, arguments, reply)
         return _for_digest(spec, reply)
 

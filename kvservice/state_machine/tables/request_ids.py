@@ -24,7 +24,7 @@ import google_crc32c
 
 from kvservice.errors import OutcomeUnknownError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
@@ -45,6 +45,7 @@ ID_BYTES_MAX: Final = 64
 DIGEST_BYTES: Final = 16
 HAS_READS: Final = b"r"
 """Appended to the digest of a compound command that includes reads."""
+_ENCODED_OK: Final = encode_replies([OK])
 
 
 class RequestIdReused(RequestError):  # noqa: N818 - named like the other errors
@@ -143,7 +144,7 @@ class RequestIdTable:
 
     def remember(self, request_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
         """Record the reply to a new request."""
-        self.remember_encoded(request_id, arguments, encode_kept_reply(reply), slot)
+        self.load(Answer(request_id, arguments, encode_kept_reply(reply), slot, self._stamp_ms()))
 
     def remember_encoded(self, request_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
         """Like ``remember``, for a result of ``encode_kept_reply``."""
@@ -199,6 +200,8 @@ class RequestIdTable:
 
 def encode_kept_reply(reply: Reply) -> bytes:
     """Encode a reply for the table; return b"" if it is too long."""
+    if reply is OK:
+        return _ENCODED_OK
     if size_of(reply) > MEASURED_BYTES_MAX:
         return b""
     encoded = encode_replies([reply])
@@ -207,6 +210,11 @@ def encode_kept_reply(reply: Reply) -> bytes:
 
 def digest_of(db: int, command: Args) -> bytes:
     """Return the digest of a command on a database."""
+    if len(command) == 3 and len(value := command[2]) < 1024:
+        # The usual SET. Each update costs more than copying a short argument.
+        name, key = command[0], command[1]
+        text = b"%d:%d:%b:%d:%b:%d:%b" % (db, len(name), name, len(key), key, len(value), value)
+        return blake2b(text, digest_size=DIGEST_BYTES).digest()
     digest = blake2b(b"%d" % db, digest_size=DIGEST_BYTES)
     for argument in command:
         digest.update(b":%d:" % len(argument))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from hashlib import blake2b
 
 import pytest
 
@@ -173,6 +174,13 @@ def test_an_answer_is_kept_with_all_that_makes_it_different() -> None:
     }
     assert len(digests) == 4
     assert request_ids.digest_of(0, [b"SET", b"ab", b"c"]) != request_ids.digest_of(0, [b"SET", b"a", b"bc"])
+
+
+@pytest.mark.parametrize("value_bytes", [0, 1, 1023, 1024, 5000])
+def test_the_digest_of_a_command_is_the_one_that_released_versions_stored(value_bytes) -> None:
+    value = b"%" * value_bytes
+    stored = blake2b(b"7:3:SET:2:k\0:%d:" % value_bytes + value, digest_size=16).digest()
+    assert request_ids.digest_of(7, [b"SET", b"k\0", value]) == stored
 
 
 def test_no_client_can_name_the_commands_and_no_list_shows_them() -> None:
