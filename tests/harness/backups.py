@@ -1,4 +1,4 @@
-"""The backup commands as tests run them, and a local S3 server.
+"""Runs the backup commands for tests, and provides a local S3 server.
 
 Guarantees: leaving a context leaves no process behind. The variables for S3 always name the local server and its keys.
 """
@@ -43,7 +43,7 @@ def back_up(target: object, node: NodeProcess, *options: str, code: int = 0) -> 
 
 
 def redan(*arguments: object, code: int = 0) -> str:
-    """Run a command that calls no node in this process, which saves the start of an interpreter."""
+    """Run a command in this process, which saves the start of an interpreter. It must not call a node."""
     said = StringIO()
     with redirect_stdout(said), redirect_stderr(said):
         ended = run_command([str(argument) for argument in arguments])

@@ -1,4 +1,4 @@
-"""A cluster in one thread: real nodes, cores and logs, disks in memory, and a switch that delivers when it is told to.
+"""A cluster in one thread, with real nodes, cores and logs, in-memory disks, and a network that the test steps.
 
 Tests read: make a cluster, do something, ``settle`` (everything that needs no time happens), look. Time passes with
 ``tick`` only. A member that is killed keeps its disk; one whose power is cut keeps what was synced.
@@ -27,7 +27,7 @@ from tests.harness.key_values import KeyValues, Snapshot, Waiter
 WAL_DIRECTORY = Path("/data/wal")
 SALT = b"saltsalt"
 ROUNDS_MAX = 2000
-"""Rounds of the switch until everything has come to rest; a cluster that needs more talks for ever."""
+"""The most delivery rounds until the cluster is idle; a cluster that needs more is in a message loop."""
 
 
 class KilledError(BaseException):
@@ -35,7 +35,7 @@ class KilledError(BaseException):
 
 
 class Member:
-    """One node with its disk; what outlives a crash is the disk and the snapshots."""
+    """One node with its disk. Only the disk and the snapshots survive a crash."""
 
     node: Node
     machine: KeyValues
@@ -47,12 +47,12 @@ class Member:
         self.name = name
         self.initial = initial
         self.settings = cluster.settings
-        """As of the next start."""
+        """Takes effect at the next start."""
         self.disk = FaultyDisk()
         self.snapshots: list[Snapshot] = []
         self.incarnation = 0
         self.clock_error_ms = 0
-        """What its wall clock is wrong by."""
+        """The offset of its wall clock."""
         self.is_up = False
         self.is_disk_stalled = False
         self.damage: list[StorageError] = []
@@ -100,7 +100,7 @@ class Member:
         self.node.replay_some(lambda: False)
 
     def kill_at(self, point: str, nth: int = 1) -> None:
-        """Have it killed when it comes to a crash point for the nth time from now on."""
+        """Kill the member when it reaches a crash point for the nth time from now on."""
         self._kill_at = point, nth
 
     def _reach(self, point: str) -> None:
@@ -112,7 +112,7 @@ class Member:
                 raise KilledError
 
     def run(self, act: Callable[[Member], None]) -> None:
-        """Let the member do something; if it is killed by that, so it is."""
+        """Run an action of the member, which may end at a crash point."""
         try:
             act(self)
         except KilledError:
@@ -130,7 +130,7 @@ class Member:
         return any(term == self.node.term for _, term, _ in self.machine.applied[-1:])
 
     def write_disk(self) -> bool:
-        """Let the log write what is queued; tell whether there was anything."""
+        """Let the log write what is queued; return whether anything was queued."""
         if not self.is_up or self.is_disk_stalled:
             return False
         token = self.wal.write_queued()
@@ -141,7 +141,7 @@ class Member:
         return token is not None
 
     def take_snapshot(self) -> Snapshot:
-        """Keep the state as it is now, and drop the log before it."""
+        """Take a snapshot of the current state, and drop the log before it."""
         machine, node = self.machine, self.node
         index, term, _ = machine.applied[-1]
         snapshot = Snapshot(index, term, node.configuration, dict(machine.values), list(machine.applied))
@@ -151,7 +151,7 @@ class Member:
 
 
 class Switchboard:
-    """The transport of one member in one life."""
+    """The transport of one member between two restarts."""
 
     def __init__(self, cluster: Cluster, member: Member) -> None:
         self._cluster = cluster
@@ -191,7 +191,7 @@ class Switchboard:
 
 
 class Letter(NamedTuple):
-    """Something on its way between two members."""
+    """A message in flight between two members."""
 
     sender: str
     receiver: str
@@ -221,7 +221,7 @@ class Cluster:
         return self.members[name]
 
     def add(self, name: str, initial: Configuration | None = None) -> Member:
-        """Start a member with an empty disk; without an initial configuration it waits to be told."""
+        """Start a member with an empty disk; without an initial configuration it waits to be added."""
         member = self.members[name] = Member(self, name, initial or Configuration(()))
         member.start()
         return member
@@ -229,7 +229,7 @@ class Cluster:
     # -- time and delivery --------------------------------------------------------------------------------------------
 
     def post(self, sender: str, receiver: str, deliver: Callable[[Member], None], lose: Callable[[], None]) -> None:
-        """Put something on its way."""
+        """Queue a message for delivery."""
         self._letters.append(Letter(sender, receiver, deliver, lose))
 
     def settle(self) -> None:
@@ -259,7 +259,7 @@ class Cluster:
             self.settle()
 
     def until(self, condition: Callable[[], bool], ticks_max: int = 1000) -> None:
-        """Let time pass until something is so."""
+        """Advance the clock until a condition holds."""
         for _ in range(ticks_max):
             if condition():
                 return
@@ -270,7 +270,7 @@ class Cluster:
 
     @property
     def leader(self) -> Member:
-        """The member that leads in the highest term."""
+        """The leader of the highest term."""
         leaders = [member for member in self.members.values() if member.is_up and member.node.is_leader]
         assert leaders, "nobody leads"
         return max(leaders, key=lambda member: member.node.term)
@@ -315,7 +315,7 @@ class Cluster:
         return waiter
 
     def change(self, *changes: Change) -> list[Exception | None]:
-        """Change the members at the leader; what is returned gets the outcome."""
+        """Change the membership at the leader; the returned object receives the outcome."""
         outcome: list[Exception | None] = []
         self.leader.node.change(changes, outcome.append)
         return outcome
@@ -349,18 +349,18 @@ class Cluster:
         return self[name]
 
     def isolate(self, *names: str) -> None:
-        """Cut the links between these members and the others, in silence."""
+        """Cut the links between these members and the others, without resetting connections."""
         for inside in names:
             for outside in self.members:
                 if outside not in names:
                     self._cut |= {(inside, outside), (outside, inside)}
 
     def heal(self) -> None:
-        """Mend all links."""
+        """Restore all links."""
         self._cut.clear()
 
     def check(self, members: Sequence[str] = ()) -> None:
-        """Check that what was applied is the same, as far as each member has come."""
+        """Check that all members applied the same entries, up to the index that each has reached."""
         logs = [self[name].machine.applied for name in members or self.members]
         longest = max(logs, key=len)
         for log in logs:

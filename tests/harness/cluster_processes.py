@@ -1,4 +1,4 @@
-"""A cluster of real processes on 127.0.0.1, and what a test does to it.
+"""A cluster of real processes on 127.0.0.1, with helpers to start, stop and query its nodes.
 
 Guarantees: leaving the context leaves no process behind; every wait has a bound and says what it waited for.
 Leaves to the caller: asserting.
@@ -50,7 +50,7 @@ class ClusterNode(NodeProcess):
 
     @property
     def grpc_endpoint(self) -> str:
-        """Where its gRPC plane is."""
+        """The address of its gRPC port."""
         host, port = self.addresses["grpc"]
         return f"{host}:{port}"
 
@@ -60,7 +60,7 @@ class ClusterNode(NodeProcess):
         return client.ask(self.grpc_endpoint, "Status", cluster_pb2.StatusRequest(), TIMEOUT_S)
 
     def has_said(self, event: str, **fields: object) -> bool:
-        """Tell whether a line of the log of its present run has this event and these fields."""
+        """Return whether the current process has logged this event with these fields."""
         return any(
             line["event"] == event and all(line.get(name) == value for name, value in fields.items())
             for line in self.events()
@@ -68,7 +68,7 @@ class ClusterNode(NodeProcess):
 
 
 class ClusterProcesses:
-    """Nodes n1, n2, … that found a cluster together, on free ports or on those that are given."""
+    """Nodes n1, n2, … that start a cluster together, on free ports or on the given ones."""
 
     def __init__(self, folder: Path, count: int, *options: str, ports: Sequence[int] = ()) -> None:
         self.folder = folder
@@ -107,16 +107,16 @@ class ClusterProcesses:
         return node
 
     def wait_until_ready(self) -> None:
-        """Wait until every node has said so."""
+        """Wait until every node reports that it is ready."""
         for node in self.running():
             node.wait_until_ready()
 
     def running(self) -> list[ClusterNode]:
-        """Return the nodes whose processes live."""
+        """Return the running nodes."""
         return [node for node in self.nodes.values() if node.is_running]
 
     def kill_all(self) -> None:
-        """End every process."""
+        """Stop every process."""
         for node in self.nodes.values():
             node.kill()
 
@@ -141,7 +141,7 @@ class ClusterProcesses:
         return [node for node in self.running() if node is not leader]
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
-        """Wait for a condition; one that raises because a node does not answer is not met yet."""
+        """Wait for a condition. If it raises because a node does not respond, it counts as not yet met."""
         began = time.monotonic()
         while (waited_s := time.monotonic() - began) < TIMEOUT_S:
             try:
@@ -167,7 +167,7 @@ class ClusterProcesses:
             self.until(lambda node=node: has_all(node), f"{node.name} to apply {goal}")  # type: ignore[misc]
 
     def ctl(self, *arguments: str, at: ClusterNode | None = None) -> Any:
-        """Run ``redan ctl`` against a node; return what it prints. Raises RuntimeError with its complaint.
+        """Run ``redan ctl`` against a node; return its output. Raises RuntimeError with its error message.
 
         It runs in this process: an interpreter of its own would cost each call half a second.
         """
@@ -186,7 +186,7 @@ class ClusterProcesses:
 
 
 class Writer(threading.Thread):
-    """Writes key after key through one node after the other, and notes what was acknowledged."""
+    """Writes new keys through the nodes in turn, and records which writes were acknowledged."""
 
     def __init__(self, cluster: ClusterProcesses, prefix: str = "w", pause_s: float = 0.0) -> None:
         super().__init__(daemon=True)
@@ -224,12 +224,12 @@ class Writer(threading.Thread):
             self.acknowledged.append(f"{self._prefix}{number}")
 
     def wait_for(self, count: int) -> None:
-        """Wait until so many more writes are acknowledged."""
+        """Wait until this many more writes are acknowledged."""
         goal = len(self.acknowledged) + count
         self._cluster.until(lambda: len(self.acknowledged) >= goal, f"{count} writes ({self.errors[-3:]})")
 
     def stop(self) -> list[str]:
-        """End, and return the keys whose writes were acknowledged."""
+        """Stop, and return the keys whose writes were acknowledged."""
         self._stopping.set()
         self.join(TIMEOUT_S)
         assert not self.is_alive()
@@ -269,7 +269,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def store(client: redis.Redis, key: str, value: str | bytes) -> None:
-    """Set a key, again while a leader has gone and nobody knows what became of it: with SET that harms nothing."""
+    """Set a key, and retry if a leader change leaves the outcome unknown. Repeating a SET is harmless."""
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:
@@ -283,7 +283,7 @@ def store(client: redis.Redis, key: str, value: str | bytes) -> None:
 
 
 def missing(node: ClusterNode, keys: list[str]) -> list[str]:
-    """Return the keys that a node does not know, asked in parts."""
+    """Return the keys that are missing on a node; they are queried in batches."""
     client = node.client()
     found: list[str] = []
     for start in range(0, len(keys), 500):

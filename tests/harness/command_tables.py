@@ -1,4 +1,4 @@
-"""What real servers answer to COMMAND INFO and COMMAND DOCS, without needing any but Redis 7.0.
+"""Recorded replies of real servers to COMMAND INFO and COMMAND DOCS, so that tests need only Redis 7.0.
 
 The oracle of a command is the first server that has it: Redis 7.0, 7.2, 8.8, then Valkey 9.1. The newer servers are
 recorded in tests/recorded/SERVER/commands.txt: every command that the servers before them lack, or to which they add

@@ -90,7 +90,7 @@ class FaultyDisk:
     # ---- faults
 
     def fail(self, call: str, nth: int, errno: int) -> None:
-        """Let the nth call of a kind from now on fail (1 is the next one). Kinds: CHANGING_CALLS, pread, open."""
+        """Make the nth call of a kind from now on fail (1 is the next one). Kinds: CHANGING_CALLS, pread, open."""
         self._faults[call, self._counts[call] + nth] = errno
 
     def cut_power_at(self, nth: int, *, after: bool) -> None:
@@ -138,17 +138,17 @@ class FaultyDisk:
         return bytes(self._names[path].cache)
 
     def put(self, path: Path, content: bytes) -> None:
-        """Place a file, durably, without a call."""
+        """Create a file durably, without counting a call."""
         self._names[path] = self._durable_names[path] = _File(content)
         self._directories.add(path.parent)
 
     def remove(self, path: Path) -> None:
-        """Take a file away, durably, without a call."""
+        """Remove a file durably, without counting a call."""
         del self._names[path]
         self._durable_names.pop(path, None)
 
     def flip(self, path: Path, offset: int, mask: int = 1) -> None:
-        """Flip bits of one byte, in the cache and on the platter."""
+        """Flip bits of one byte, both in the cache and on the disk."""
         content = bytearray(self.content(path))
         content[offset] ^= mask
         self.put(path, bytes(content))
@@ -302,7 +302,7 @@ class FaultyDisk:
 
 
 class _Changing:
-    """Surround one changing call with its faults."""
+    """Inject the planned faults before and after one changing call."""
 
     def __init__(self, disk: FaultyDisk, call: str, file: str) -> None:
         self._disk, self._call, self._file = disk, call, file

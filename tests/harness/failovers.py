@@ -1,4 +1,4 @@
-"""Failovers of a cluster of real processes under load: what is done to it, and what must be true afterwards.
+"""Failovers of a cluster of real processes under load: the faults, and the checks that follow them.
 
 A failover: the leader is made to lead no more, and another node leads in a later term and acknowledges writes, while
 clients go on through all nodes. Then what was done is undone and the cluster becomes whole.
@@ -29,24 +29,24 @@ from tests.harness.links import Links
 from tests.harness.process import POLL_S, TIMEOUT_S
 
 SMALL: Final = ("--wal-segment-bytes", "64kb", "--snapshot-every-bytes", "64kb")
-"""A log so short that nodes which were away for long come back by a snapshot."""
+"""A log so short that a node which was down for long needs a snapshot to catch up."""
 ASK_S: Final = 1.0
 FILLERS: Final = 1000
-"""Values of some kilobytes that are written at most until a disk without room is full."""
+"""The most values of some kilobytes that are written to fill a small disk."""
 DAMAGED_BYTES: Final = range(4096, 48 * 1024)
-"""Of a log segment that is damaged, neither just begun nor about to be full."""
+"""The size range of the log segment to damage, so that it is neither new nor almost full."""
 PROMOTION_S: Final = 0.03
-"""About as long as a promotion takes, from the dialing on."""
+"""Roughly the duration of a promotion, including the time to connect."""
 SOME: Final = 25
-"""Writes that show that the cluster serves."""
+"""The number of acknowledged writes that shows that the cluster is available."""
 
 Undo = Callable[[], None]
 Fault = Callable[[ClusterNode], Undo]
-"""Does something to the leader and returns what undoes it."""
+"""Injects a fault at the leader and returns a function that undoes it."""
 
 
 class Failover(NamedTuple):
-    """One that happened. gap_s: the longest time without an acknowledged write until the new leader served."""
+    """A completed failover. gap_s: the longest time without an acknowledged write until the new leader served."""
 
     fault: str
     old: str
@@ -59,7 +59,7 @@ class Failover(NamedTuple):
 
 
 def raft_of(node: ClusterNode) -> dict[str, str]:
-    """Return what a node says of itself in INFO raft; nothing if it does not answer within a second."""
+    """Return a node's INFO raft fields; empty if it does not respond within a second."""
     try:
         connection = Connection(node, ASK_S)
     except (OSError, KeyError):
@@ -151,12 +151,12 @@ class Trial:
         return node
 
     def start(self, node: ClusterNode) -> None:
-        """Start a node that does not run, and wait until it is as far as the others."""
+        """Start a stopped node, and wait until it has caught up."""
         _start(node)
         self.wait_until_whole()
 
     def fail_over(self, fault: str, act: Fault) -> Failover:
-        """Make the leader fail under load, wait for another one to serve, undo, and wait until all is whole."""
+        """Make the leader fail under load, wait for a new one, undo the fault, and wait until all nodes are healthy."""
         old, term = self.leader()
         self.load.wait_for(SOME)
         self.load.gap_s = 0.0
@@ -175,7 +175,7 @@ class Trial:
         return failover
 
     def disturb(self, trouble: str, act: Fault) -> None:
-        """Make a follower fail under load while the others serve, undo, and wait until all is whole."""
+        """Make a follower fail under load while the others serve, undo the fault, and wait until all are healthy."""
         follower = self.followers()[0]
         _, term = self.leader()
         self.load.gap_s = 0.0
@@ -199,7 +199,7 @@ class Trial:
             self._until(lambda node=node: self._has_applied(node, goal), f"{node.name} to apply {goal}")  # type: ignore[misc]
 
     def wait_until_well(self, node: ClusterNode) -> None:
-        """Wait until a node follows the log of others again, whoever leads them."""
+        """Wait until a node replicates the log again, from any leader."""
         goal = max(int(raft_of(one).get("raft_commit_index", 0)) for one in self.reachable())
         self._until(lambda: self._has_applied(node, goal), f"{node.name} to apply {goal}")
 
@@ -215,7 +215,7 @@ class Trial:
     # ---- what must be true
 
     def conclude(self, failovers: int) -> None:
-        """End the load and judge: histories, journals, whether all nodes are in the same state, and the count."""
+        """Stop the load, and check the histories, the journals, the counter, and that all nodes have the same state."""
         assert len(self.failovers) == failovers
         self.wait_until_whole()
         self.load.settle()
@@ -246,25 +246,25 @@ class Trial:
 
 
 def kill(node: ClusterNode) -> Undo:
-    """End its process with SIGKILL; it is started again."""
+    """Kill the process with SIGKILL; undoing it restarts the node."""
     node.kill()
     return lambda: _start(node)
 
 
 def pause(node: ClusterNode) -> Undo:
-    """Stop its process without ending it; it goes on where it was, and believes that it leads."""
+    """Pause the process; when it resumes, it still believes that it is the leader."""
     node.pause()
     return node.resume
 
 
 def stop_in_order(node: ClusterNode) -> Undo:
-    """Ask it to end; it is started again."""
+    """Stop the process gracefully; undoing it restarts the node."""
     assert node.stop() == 0
     return lambda: _start(node)
 
 
 def kill_in_promotion(name: str, random: Random) -> Fault:
-    """Return a fault: let the leader give a learner its vote, and kill it somewhere in that; it is started again."""
+    """Return a fault: kill the leader at some point while it promotes a learner; undoing it restarts the node."""
 
     def act(node: ClusterNode) -> Undo:
         asking = threading.Thread(target=_promote, args=(node, name), daemon=True)
@@ -285,7 +285,7 @@ def _promote(node: ClusterNode, name: str) -> None:
 
 
 def transfer(cluster: ClusterProcesses) -> Fault:
-    """Return what is no fault: the leader hands over to another node, as an operator asks it to."""
+    """Return a planned leadership transfer, as an operator requests it, in the form of a fault."""
 
     def act(node: ClusterNode) -> Undo:
         successor = next(other for other in cluster.running() if other is not node)
@@ -322,7 +322,7 @@ def isolate(links: Links, cluster: ClusterProcesses, *, hears: bool = False, is_
 
 
 def split(links: Links, trial: Trial) -> Fault:
-    """Return a fault: cut the leader and one follower, which go on hearing each other, from all the others."""
+    """Return a fault: partition the leader and one follower from all the others."""
 
     def act(node: ClusterNode) -> Undo:
         beside = next(other for other in trial.reachable() if other is not node)
@@ -397,7 +397,7 @@ def _forget(cluster: ClusterProcesses, node: ClusterNode) -> None:
 
 
 def fill_disk(disk: Path) -> Fault:
-    """Return a fault: leave the leader, whose data is on a small disk, no room, and write until it ends by that."""
+    """Return a fault: fill the small disk that holds the leader's data, and write until the leader exits."""
 
     def act(node: ClusterNode) -> Undo:
         ballast = disk / "ballast"

@@ -1,4 +1,4 @@
-"""Leadership that goes from node to node all the time, as an operator would move it."""
+"""Repeated leadership transfers, as an operator would request them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ BETWEEN_S = 0.1
 
 @contextmanager
 def leadership_going_round(cluster: ClusterProcesses) -> Iterator[list[str]]:
-    """Hand leadership to each node in turn meanwhile; yield the names of those that had it, as they come.
+    """Transfer leadership to each node in turn in the background; yield a growing list of the leaders' names.
 
     Fails at the end if a hand-over was refused.
     """

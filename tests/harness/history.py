@@ -1,4 +1,4 @@
-"""Clients of a cluster of real processes, what they were told, and its judgment.
+"""Clients that record their operations on a cluster of real processes, and the check of that history.
 
 Callers are threads. Each has one connection at a time, to any node, and one command under way. Two kinds of keys:
 
@@ -41,32 +41,32 @@ from tests.harness.resp2 import encode_command
 KEPT: Final = ROOT / "build" / "histories"
 CALLERS: Final = 6
 READERS: Final = 3
-"""Callers that only read journals: never stuck with a write, so there are reads at a leader that is one no more."""
+"""Clients that only read journals. No write blocks them, so they also read from a deposed leader."""
 READ_REPLY_S: Final = 0.2
-"""After so much silence a reader asks again, so that a leader that was stopped finds reads from after its end."""
+"""A reader retries after this time, so that a paused leader finds reads that were sent after it was replaced."""
 PAUSE_S: Final = 0.012
-"""Between two commands of a caller: some hundred a second of all, which leaves a shared machine to the nodes."""
+"""The pause between two commands of a client. Some hundred commands a second leave the processors to the nodes."""
 REPLY_S: Final = 4.0
-"""After so much silence a caller goes elsewhere: longer than any failover, shorter than a test."""
+"""A client changes node after this time without a reply: longer than any failover, shorter than a test."""
 STAY_SHARE: Final = 0.97
-"""Of the answers, those after which a caller stays with its node."""
+"""The share of replies after which a client stays with its node."""
 JOURNAL_ENTRIES_MAX: Final = 300
-"""Then a caller begins its next key, so that reading one stays cheap."""
+"""At this length a client begins its next key, so that reading one stays cheap."""
 NOT_APPLIED: Final = {
     NotAppliedError.resp_prefix,
     *(each.resp_prefix for each in NotAppliedError.__subclasses__() if each.resp_prefix != RedanError.resp_prefix),
 }
 UNKNOWN: Final = {OutcomeUnknownError.resp_prefix}
 ERRORS_OF_MODELS: Final = ("not an integer or out of range", "no such key")
-"""Of INCR and LSET."""
+"""The errors that INCR and LSET may return."""
 
 
 class Refused(Exception):  # noqa: N818 - says what is the case
-    """The node said that the command was not applied."""
+    """The node reported that the command was not applied."""
 
 
 class Lost(Exception):  # noqa: N818 - says what is the case
-    """The outcome of a command will never be known; ``is_connected``: the node said so, and goes on serving."""
+    """The outcome of a command is unknown. ``is_connected``: the node reported this, and the connection is open."""
 
     def __init__(self, why: str, *, is_connected: bool = False) -> None:
         super().__init__(why)
@@ -74,7 +74,7 @@ class Lost(Exception):  # noqa: N818 - says what is the case
 
 
 class Server(Protocol):
-    """Whatever speaks RESP."""
+    """Any server that speaks RESP."""
 
     def connect(self) -> socket.socket:
         """Return a connected socket; raises OSError."""
@@ -90,7 +90,7 @@ class Connection:
         self._reader = hiredis.Reader()
 
     def ask(self, args: Sequence[bytes]) -> Answer | list[Answer]:
-        """Run a command. Raises Refused, Lost, and RuleBroken for an error that nobody may get here."""
+        """Run a command. Raises Refused, Lost, or RuleBroken for an unexpected error."""
         try:
             self._socket.sendall(encode_command(list(args)))
             while (reply := self._reader.gets()) is False:
@@ -112,12 +112,12 @@ class Connection:
         return reply  # type: ignore[no-any-return]
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._socket.close()
 
 
 class KeptLedger(Ledger):
-    """The simulator's ledger, which keeps the histories that it finds wrong. Its users hold ``lock``."""
+    """The simulator's ledger, which also saves the histories that fail its check. Its users hold ``lock``."""
 
     def __init__(self, name: str, random: Random) -> None:
         self.lock = threading.Lock()
@@ -134,13 +134,13 @@ class KeptLedger(Ledger):
 
 
 class Entries(NamedTuple):
-    """What became of the numbers that one caller appended to one key."""
+    """The outcomes of the numbers that one client appended to one key."""
 
     acknowledged: list[int]
     refused: list[int]
 
     def fault_of(self, value: bytes, known: int) -> str:
-        """Say what is wrong with a value read after ``known`` numbers were acknowledged; empty if nothing is."""
+        """Describe what is wrong with a value read after ``known`` numbers were acknowledged; empty if nothing is."""
         numbers = [int(part) for part in value.split(b",")[:-1]]
         seen = set(numbers)
         if len(seen) != len(numbers):
@@ -206,7 +206,7 @@ class Load:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the callers are to end."""
+        """Whether the clients should stop."""
         return self._stopping.is_set()
 
     def nodes(self) -> Sequence[Server]:
@@ -214,7 +214,7 @@ class Load:
         return self._nodes()
 
     def emptiest(self, random: Random, *, of_readers: bool) -> Server | None:
-        """Return a node that the fewest callers are on: so there are some on each, and never all on one that fails."""
+        """Return the node with the fewest clients, so that a failing node never has all of them."""
         taken = Counter(id(caller.server) for caller in self.callers if caller.is_reader == of_readers)
         return min(self.nodes(), key=lambda node: (taken[id(node)], random.random()), default=None)
 
@@ -230,7 +230,7 @@ class Load:
         self.acknowledged += 1
 
     def wait_for(self, count: int) -> None:
-        """Wait until so many more writes are acknowledged; raises what a caller found wrong."""
+        """Wait until this many more writes are acknowledged; raises any violation that a client found."""
         goal = self.acknowledged + count
         deadline = time.monotonic() + TIMEOUT_S
         while self.acknowledged < goal:
@@ -240,19 +240,19 @@ class Load:
             time.sleep(POLL_S)
 
     def raise_failure(self) -> None:
-        """Raise what a caller found wrong, if there is something."""
+        """Raise the violation that a client found, if any."""
         if self.failure is not None:
             raise self.failure
 
     def stop(self) -> None:
-        """End all callers."""
+        """Stop all clients."""
         self._stopping.set()
         for caller in self.callers:
             caller.join(TIMEOUT_S)
             assert not caller.is_alive(), "a caller hangs"
 
     def settle(self) -> None:
-        """Stop, and judge all that is not judged yet; the cluster has to be well. Raises RuleBroken."""
+        """Stop, and check the remaining history; the cluster must be healthy. Raises RuleBroken."""
         self.stop()
         self.raise_failure()
         deadline = time.monotonic() + TIMEOUT_S
@@ -289,16 +289,16 @@ class Caller(threading.Thread):
         self.is_reader = is_reader
         self.journal = Journal(self.name)
         self.counts = [0, 0, 0]
-        """Commands sent; of them refused, and of unknown outcome; a reader's silence is none."""
+        """Counts of sent commands, refused ones, and those of unknown outcome, except a reader's timeouts."""
         self.refusals: Counter[str] = Counter()
         self._load = load
         self._random = random
         self._connection: Connection | None = None
         self.server: Server | None = None
-        """Where it is connected, or tries to be."""
+        """The node that it is connected or connecting to."""
 
     def run(self) -> None:
-        """Call until told to stop."""
+        """Send commands until stopped."""
         try:
             while not self._load.is_stopping:
                 self._call()
@@ -368,7 +368,7 @@ class Caller(threading.Thread):
         return answer
 
     def run_asked(self, asked: OpenOperation) -> None:
-        """Run an operation of the ledger and tell it the outcome."""
+        """Run an operation of the ledger and record its outcome."""
         ledger = self._load.ledger
         try:
             answer = self._ask(asked.args)
@@ -416,7 +416,7 @@ class Caller(threading.Thread):
 
 
 def keep(name: str, text: str) -> Path:
-    """Write something worth keeping to build/; return where."""
+    """Save a file for later analysis in build/; return its path."""
     KEPT.mkdir(parents=True, exist_ok=True)
     path = KEPT / name
     path.write_text(text)

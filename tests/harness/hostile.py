@@ -1,4 +1,4 @@
-"""Clients that mean harm: streams of bytes that are nearly RESP, and sockets that misbehave.
+"""Misbehaving clients: byte streams that are almost valid RESP, and sockets that stall or close early.
 
 Guarantees: every wait has a bound; ``exchange`` returns all that the server answered before it closed or was told that
 no more would come.
@@ -55,7 +55,7 @@ FRAGMENTS: Final = (
         b"\\'",
     ),
 )
-"""Pieces of RESP2, RESP3, inline commands and lies about sizes."""
+"""Fragments of RESP2, RESP3, inline commands and wrong lengths."""
 
 TEXTS: Final = strategies.one_of(
     strategies.binary(max_size=40), strategies.text("abk0 \r\n*$+=(:~\"'\\", max_size=12).map(str.encode)
@@ -91,7 +91,7 @@ def cut(stream: bytes, offsets: Iterable[int]) -> list[bytes]:
 
 
 def exchange(connect: Callable[[], socket.socket], pieces: Sequence[bytes]) -> bytes:
-    """Send pieces, say that no more will come, and return all that is answered until the server closes."""
+    """Send pieces, shut down the sending side, and return all that the server sends until it closes."""
     answered = bytearray()
     with connect() as peer:
         peer.settimeout(TIMEOUT_S)
@@ -110,7 +110,7 @@ def exchange(connect: Callable[[], socket.socket], pieces: Sequence[bytes]) -> b
 
 
 def answer_until_closed(connect: Callable[[], socket.socket], stream: bytes) -> bytes:
-    """Send a stream and keep our side open; return what is answered, TimeoutError if the server does not close."""
+    """Send a stream and keep our side open; return the reply. Raises TimeoutError if the server does not close."""
     answered = bytearray()
     with connect() as peer:
         peer.settimeout(TIMEOUT_S)

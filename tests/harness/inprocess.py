@@ -1,4 +1,4 @@
-"""Our data commands in this process: what the service does around a handler, and nothing else.
+"""Runs the handlers of data commands in this process, without the rest of a node.
 
 Guarantees: time stands still unless ``pass_ms`` moves it. SELECT works, other commands of ``Plane.SERVER`` are unknown.
 """
@@ -42,7 +42,7 @@ class InProcess:
         self.set_now(self.clock.now_ms + duration_ms)
 
     def flush(self) -> None:
-        """Drop every key and what is known of its use, and select database 0."""
+        """Drop every key and its access statistics, and select database 0."""
         for database in self.databases:
             database.clear()
             database.access = None

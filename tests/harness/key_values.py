@@ -1,4 +1,4 @@
-"""The simplest state machine there is, strings under keys, and what a test that writes and reads them holds.
+"""A minimal state machine of strings under keys, and records of a test's reads and writes.
 
 Guarantees: entries are applied once and in order, and no waiter is answered twice, or the test fails.
 """
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Waiter:
-    """A write or a read, and what became of it."""
+    """A write or a read, and its outcome."""
 
     def __init__(self, key: str) -> None:
         self.key = key
@@ -34,7 +34,7 @@ class Waiter:
 
 
 class Snapshot(NamedTuple):
-    """A state at an index, as durable as anything."""
+    """The state at an index, which survives every crash."""
 
     last_index: int
     last_term: int
@@ -51,7 +51,7 @@ class KeyValues:
         self.stamp_ms = 0
         self.values: dict[str, str] = {}
         self.applied: list[tuple[int, int, bytes]] = []
-        """(index, term, payload) of every entry since the beginning of time."""
+        """(index, term, payload) of every entry that was ever applied."""
         self.configurations: list[Configuration] = []
         self.leaders: list[tuple[str | None, bool, int]] = []
         self.is_restore_held = False
@@ -95,7 +95,7 @@ class KeyValues:
             self.finish_restore()
 
     def finish_restore(self) -> None:
-        """Load the newest snapshot and say so."""
+        """Load the newest snapshot and report that to the node."""
         self.load(self._member.snapshots[-1])
         self._member.node.restored()
 

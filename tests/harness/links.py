@@ -1,4 +1,4 @@
-"""Links between the nodes of a cluster that can be cut, each way apart: a network namespace for each node (root only).
+"""Network links that can be cut in each direction, with a network namespace for each node (root only).
 
 A bridge in one more namespace joins them. What is cut vanishes as on a broken wire: the kernel of the sender goes on
 repeating packets that nobody gets, which is what TCP does in a real partition; so a cut one way ends, a little later,
@@ -40,7 +40,7 @@ class Links(Protocol):
     """The links of a cluster."""
 
     def cut(self, source: str, target: str) -> None:
-        """Let nothing go from one node to another any more; the other way is a link of its own."""
+        """Drop all traffic from one node to another; the opposite direction is not affected."""
 
     def heal(self) -> None:
         """Undo all cuts."""
@@ -67,7 +67,7 @@ def _enter(descriptor: int) -> None:
 
 
 def has_namespaces() -> bool:
-    """Tell whether this process may make network namespaces and links between them."""
+    """Return whether this process may create network namespaces and links between them."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False
     try:
@@ -94,7 +94,7 @@ class NamespaceLinks:
         return f"{self._prefix}-{name}"
 
     def address(self, name: str) -> str:
-        """Return where a node reaches another one."""
+        """Return the address at which a node reaches another one."""
         return self._addresses[name]
 
     def __enter__(self) -> NamespaceLinks:
@@ -127,13 +127,13 @@ class NamespaceLinks:
                 _ip("netns", "delete", namespace)
 
     def cut(self, source: str, target: str) -> None:
-        """Send what one node has for another to an address that nobody has."""
+        """Route one node's packets for another to a hardware address that does not exist."""
         self._cuts.add((source, target))
         where = [self._addresses[target], "dev", "v0"]
         _ip("-n", self.namespace(source), "neigh", "replace", *where, "lladdr", NOBODY, "nud", "permanent")
 
     def heal(self) -> None:
-        """Let the kernels look for each other again."""
+        """Remove the false neighbour entries, so that address resolution works again."""
         for source, target in self._cuts:
             _ip("-n", self.namespace(source), "neigh", "delete", self._addresses[target], "dev", "v0")
         self._cuts.clear()
@@ -149,7 +149,7 @@ class NamespaceNode(ClusterNode):
         self.peer_address = address
 
     def launch(self) -> None:
-        """Start the node in its namespace and wait for nothing."""
+        """Start the node in its namespace without waiting for it."""
         with inside(self._namespace):
             super().launch()
 

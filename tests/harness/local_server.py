@@ -23,7 +23,7 @@ WAIT_SECONDS: Final = 60.0
 
 
 class FailingDisk(RealDisk):
-    """The real disk until ``is_failing``; then every call that has to reach the platter fails.
+    """The real disk; once ``is_failing`` is set, every call that must reach the device fails.
 
     ``is_failing_frames`` fails the frames of the log alone.
     """
@@ -78,7 +78,7 @@ class LocalServer:
         return await asyncio.open_connection("127.0.0.1", self.server.listener.port)
 
     async def ended(self) -> int:
-        """Wait until the node ends by itself, give back the signals it took, and return the exit code."""
+        """Wait until the node exits by itself, restore the signal handlers, and return the exit code."""
         try:
             return await asyncio.wait_for(self._task, WAIT_SECONDS)
         finally:
@@ -86,7 +86,7 @@ class LocalServer:
                 signal.signal(number, handler)
 
     async def stopped(self) -> int:
-        """Ask for an orderly stop and return the exit code."""
+        """Request a graceful shutdown and return the exit code."""
         self.server.replica.this_node.shutdown()
         return await self.ended()
 

@@ -1,4 +1,4 @@
-"""One consensus core and nobody else: its peers are what a test says they are.
+"""A single consensus core, whose peers the test simulates.
 
 Built with any log, term and vote, all of it durable; driven by ``turn``, which does the driver's duties once.
 """
@@ -51,7 +51,7 @@ def node(
 
 
 def turn(raft: Raft, is_stored: bool = True) -> Outgoing:
-    """Do the driver's duties once; return what goes out, if not ``is_stored`` only what waits for no disk."""
+    """Process one Ready; return the outgoing messages, without those that wait for the disk unless ``is_stored``."""
     ready = raft.ready()
     if ready is None:
         return []
@@ -88,7 +88,7 @@ def established(raft: Raft) -> Raft:
 
 
 def acknowledge(raft: Raft, messages: Outgoing, peers: Iterable[str] | None = None) -> None:
-    """Answer the appends among ``messages`` as peers that have stored them."""
+    """Acknowledge the appends among ``messages``, as peers do that have stored them."""
     for peer, message in messages:
         if isinstance(message, AppendEntries) and (peers is None or peer in peers):
             index = message.previous_index + len(message.entries)

@@ -1,4 +1,4 @@
-"""The oracle: a real server to compare with.
+"""A real Redis or Valkey server, whose replies the tests compare with ours.
 
 ``Oracle()`` is the Redis 7.0 of `make install`, the only one that `make test` may need. ``Oracle(server=REDIS_8_8)``
 is one that `make servers` installs; a test that uses it has the marker ``tools``.
@@ -26,7 +26,7 @@ TIMEOUT_S = 20.0
 READ_BYTES = 1 << 18
 BUILD = Path(__file__).resolve().parents[2] / "build"
 RECORDED = Path(__file__).resolve().parents[1] / "recorded"
-"""What the newer servers have answered, in a folder for each."""
+"""The recorded replies of the newer servers, in a folder for each."""
 
 
 class Server(NamedTuple):
@@ -46,7 +46,7 @@ REDIS_SERVER = str(REDIS_7_0.path) if REDIS_7_0.path.exists() else None
 
 
 class Conversation(Protocol):
-    """Whoever answers commands: a redis-server, a Redan server, or our handlers in this process."""
+    """Anything that runs commands: a redis-server, a Redan server, or our handlers in this process."""
 
     def send(self, commands: list[list[bytes]]) -> list[bytes]:
         """Run commands in order; return one raw RESP2 reply for each."""

@@ -1,4 +1,4 @@
-"""The peer plane of a node without the node: server, links, and a listener that writes down what it is told.
+"""A node's peer server and links without the rest of the node, and a listener that records their events.
 
 Guarantees: every wait has a bound; addresses are 127.0.0.x, ports are the system's choice.
 Leaves to the caller: ending every node with ``stop`` (``async with`` does it).
@@ -51,7 +51,7 @@ def closed_port() -> int:
 
 
 class Listener:
-    """What a node would be told."""
+    """Records the events that a node would receive."""
 
     def __init__(self) -> None:
         self.received: list[tuple[str, int, Message]] = []
@@ -87,7 +87,7 @@ class Listener:
 
 
 async def echo(stream: ForwardStream) -> None:
-    """Answer every call with its own commands."""
+    """Reply to every call with its own commands."""
     responses: deque[raft_pb2.ForwardResponse] = deque()
 
     def answer(request: raft_pb2.ForwardRequest) -> None:
@@ -161,10 +161,10 @@ class PeerNode:
         self.secret = (ClusterSecret(secret) if isinstance(secret, str) else secret) if secret else None
         self.dialer = Dialer(options, tls, name=name, secret=self.secret)
         self.refused: list[tuple[str, str]] = []
-        """Who was not let in, by the name that it gave, and why."""
+        """The refused peers, each with the name that it gave and the reason."""
         self.receiver = SnapshotReceiver(directory, self.disk, self.listener.snapshot_received)
         self.useless: list[tuple[Path | None, str]] = []
-        """Snapshots of this node that nobody can use, and why."""
+        """The snapshots of this node that were reported as unusable, each with the reason."""
         self.sender = SnapshotSender(
             directory,
             self.disk,
@@ -217,12 +217,12 @@ class PeerNode:
         return self.server.address
 
     def knows(self, *others: PeerNode, at: dict[str, str] | None = None) -> None:
-        """Take the others, and this one, as the voters; ``at`` has addresses other than their own."""
+        """Make the others and this node the voters; ``at`` overrides their addresses."""
         addresses = {node.name: node.address for node in (self, *others)} | (at or {})
         self.peers.peers_changed(Configuration(tuple(sorted(addresses)), addresses=addresses))
 
     async def has_opened(self, *others: PeerNode) -> None:
-        """Wait for streams to these very processes. A stream to an earlier one counts as open until its end is read."""
+        """Wait for streams to the current processes. A stream to an earlier one looks open until its end is read."""
 
         def leads_to(other: PeerNode) -> bool:
             link = self.peers.links.get(other.name)
@@ -258,7 +258,7 @@ class Proxy:
         self._tasks: set[asyncio.Task[None]] = set()
         self.bytes_relayed = 0
         self.cut_after_bytes: int | None = None
-        """Once so many bytes were relayed in all, every connection is cut and this is None again."""
+        """After this many relayed bytes in total, every connection is cut and this is reset to None."""
         self.connections = 0
 
     async def __aenter__(self) -> Self:
@@ -280,7 +280,7 @@ class Proxy:
         await asyncio.sleep(0)  # an aborted transport closes its socket in the next turn
 
     def stall(self) -> None:
-        """Relay nothing from here on; connections stay open."""
+        """Stop relaying; connections stay open."""
         self._flows.clear()
 
     def flow(self) -> None:

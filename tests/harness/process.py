@@ -41,7 +41,7 @@ class NodeProcess:
         self.log_path = folder / "node.log"
         self._options = options
         self.environment: dict[str, str | None] = {}
-        """Variables that the node gets beside those of the test; None takes one away."""
+        """Environment variables of the node in addition to those of the test; None removes one."""
         self.code = ROOT
         """The checkout whose program runs."""
         self.wrapper: tuple[str, ...] = ()
@@ -56,7 +56,7 @@ class NodeProcess:
         return self._process.pid
 
     def start(self) -> NodeProcess:
-        """Start the node and wait until it is ready; raises RuntimeError with its log when it ends before."""
+        """Start the node and wait until it is ready; raises RuntimeError with its log if it exits first."""
         self.launch()
         try:
             self.wait_until_ready()
@@ -66,7 +66,7 @@ class NodeProcess:
         return self
 
     def launch(self) -> None:
-        """Start the node and wait for nothing; where it listens is not known yet."""
+        """Start the node without waiting for it; its ports are not known yet."""
         self.addresses = {}
         addresses = [argument for plane in PLANES for argument in (f"--{plane}-addr", "127.0.0.1:0")]
         arguments = ["serve", "--data-dir", str(self.data_dir), "--log-format", "json", *addresses]
@@ -88,7 +88,7 @@ class NodeProcess:
             )
 
     def wait_until_ready(self) -> None:
-        """Wait until the node says that it is ready; raises RuntimeError with its log when it ends before."""
+        """Wait until the node reports that it is ready; raises RuntimeError with its log if it exits first."""
         assert self._process is not None
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
@@ -102,7 +102,7 @@ class NodeProcess:
         raise TimeoutError(f"the node is not ready: {self.log_path.read_text()}")
 
     def read_addresses(self) -> None:
-        """Note where the node has said so far that it listens."""
+        """Record the listening addresses that the node has logged so far."""
         for line in self.events():
             if line.get("event") == "listening":
                 host, _, port = str(line["address"]).rpartition(":")
@@ -114,7 +114,7 @@ class NodeProcess:
         return [json.loads(line) for line in lines if line.startswith(b"{") and line.endswith(b"}")]
 
     def wait_for_events(self, name: str, count: int = 1) -> list[dict[str, object]]:
-        """Return the log lines with an event once there are so many: a reply may be there before what is said of it."""
+        """Wait for this many log lines with an event, and return them. A reply may arrive before its log line."""
         deadline = time.monotonic() + TIMEOUT_S
         while len(found := [line for line in self.events() if line.get("event") == name]) < count:
             assert time.monotonic() < deadline, f"{len(found)} of {count} {name} within {TIMEOUT_S} s"
@@ -127,29 +127,29 @@ class NodeProcess:
 
     @property
     def resident_bytes(self) -> int:
-        """Memory of the process that is in RAM."""
+        """The resident memory of the process."""
         pages = int(Path(f"/proc/{self.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     @property
     def is_running(self) -> bool:
-        """Whether the process lives."""
+        """Whether the process is running."""
         return self._process is not None and self._process.poll() is None
 
     def stop(self) -> int:
-        """Ask for an orderly stop (SIGTERM); return the exit code."""
+        """Request a graceful shutdown (SIGTERM); return the exit code."""
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         return self._process.wait(TIMEOUT_S)
 
     def pause(self) -> None:
-        """Stop the process without ending it (SIGSTOP), and wait until all its threads stand still."""
+        """Pause the process (SIGSTOP), and wait until all its threads have stopped."""
         assert self._process is not None
         self._process.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
-        """Let a paused process go on."""
+        """Resume a paused process."""
         assert self._process is not None
         self._process.send_signal(signal.SIGCONT)
 
@@ -168,12 +168,12 @@ class NodeProcess:
         return ended.returncode, ended.stdout.decode()
 
     def wait(self) -> int:
-        """Wait until the node ends by itself; return the exit code."""
+        """Wait until the node exits by itself; return the exit code."""
         assert self._process is not None
         return self._process.wait(TIMEOUT_S)
 
     def client(self) -> redis.Redis:
-        """Return a client of the RESP plane that repeats nothing by itself."""
+        """Return a Redis client that never retries a command."""
         return redis.Redis(port=self.addresses["resp"][1], socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0))
 
     def kill(self) -> None:
@@ -192,7 +192,7 @@ class NodeProcess:
 
 
 def readyz(node: NodeProcess) -> tuple[int, str]:
-    """Return what the readiness probe is told."""
+    """Return the response to the readiness probe."""
     host, port = node.addresses["admin"]
     try:
         with urllib.request.urlopen(f"http://{host}:{port}/readyz", timeout=30) as response:

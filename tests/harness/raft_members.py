@@ -1,4 +1,4 @@
-"""Consensus cores with disks and a network of plain lists, moved by hand: the stage for tests/scripts/raft.
+"""Consensus cores with simulated disks and network, which the scenarios of tests/scripts/raft step through.
 
 Each member is a shipped ``Raft`` with the driver's duties done in the order of its docstring. Every step is told as a
 line to ``tell``. Nothing happens by itself: no time passes, no message arrives, unless asked for.
@@ -20,17 +20,17 @@ from tests.harness import raft_words
 Tell = Callable[[str], None]
 STAMP_MS = 0
 STEPS_MAX = 200
-"""Readies of one member in one go; more means that it never comes to rest."""
+"""The most Readies of one member in a row; more means an endless loop."""
 
 
 class SnapshotReport(NamedTuple):
-    """What the driver of the sender learns of a snapshot that it has streamed."""
+    """The result that a sender's driver receives for a snapshot that it has streamed."""
 
     ok: bool
 
 
 class Letter(NamedTuple):
-    """A message on its way."""
+    """A message in flight."""
 
     sender: str
     receiver: str
@@ -42,14 +42,14 @@ class Letter(NamedTuple):
         return "report" if isinstance(self.content, SnapshotReport) else raft_words.kind(self.content)
 
     def told(self) -> str:
-        """Tell the message in a line."""
+        """Describe the message in one line."""
         if isinstance(self.content, SnapshotReport):
             return f"{self.sender} -> {self.receiver} report: snapshot {'arrived' if self.content.ok else 'failed'}"
         return f"{self.sender} -> {self.receiver} {raft_words.message(self.content)}"
 
 
 class Write(NamedTuple):
-    """A Ready on its way to the disk, and the positions to report when it is there."""
+    """A Ready that is being written, and the positions to report once it is durable."""
 
     ready: Ready
     term: int
@@ -76,7 +76,7 @@ class Disk:
         return self.entries[-1].index if self.entries else max(self.first_index - 1, self.snapshot.last_index)
 
     def store(self, write: Write) -> None:
-        """Make a write durable; a snapshot that was received begins the log anew."""
+        """Make a write durable; a received snapshot replaces the log."""
         if write.ready.snapshot is not None:
             self.snapshot = write.ready.snapshot
             self.first_index = self.snapshot.last_index + 1
@@ -117,14 +117,14 @@ class Disk:
 
 
 class Member:
-    """A core, its disk, and the writes in between."""
+    """A core, its disk, and its pending writes."""
 
     def __init__(self, name: str, settings: Settings, disk: Disk, tell: Tell) -> None:
         self.name = name
         self.disk = disk
         self.settings = settings
         self.chance_value = 0
-        """What chance answers, as far as it fits: 0 is the shortest election timeout."""
+        """The value of every random draw, limited to the range: 0 gives the shortest election timeout."""
         self.is_disk_slow = False
         self.is_apply_held = False
         self.writes: list[Write] = []
@@ -143,7 +143,7 @@ class Member:
         self._replay()
 
     def advance(self) -> list[Letter]:
-        """Do the driver's duties until there are none; return what is to be sent."""
+        """Process Readies until there are none; return the messages to send."""
         letters: list[Letter] = []
         self._show_state()
         for _ in range(STEPS_MAX):
@@ -156,7 +156,7 @@ class Member:
         raise AssertionError(f"{self.name} never comes to rest")
 
     def finish_write(self) -> list[Letter]:
-        """Make the oldest write durable; return what waited for it."""
+        """Make the oldest write durable; return the messages that waited for it."""
         write = self.writes.pop(0)
         self.disk.store(write)
         letters = self._posted(write.ready.messages_after)
@@ -176,7 +176,7 @@ class Member:
         return bool(entries)
 
     def receive(self, letter: Letter) -> None:
-        """Take a message."""
+        """Receive a message."""
         content = letter.content
         if isinstance(content, SnapshotReport):
             self.raft.snapshot_sent(letter.sender, content.ok)
@@ -244,22 +244,22 @@ class Group:
     def __init__(self, tell: Tell) -> None:
         self.members: dict[str, Member] = {}
         self.letters: list[Letter] = []
-        """On their way, oldest first."""
+        """The messages in flight, oldest first."""
         self.cut: set[tuple[str, str]] = set()
         """(sender, receiver) of links that lose everything."""
         self._tell = tell
 
     def add(self, name: str, settings: Settings, disk: Disk) -> None:
-        """Add a member; it belongs to the group that its own disk tells it of."""
+        """Add a member, whose group is the configuration on its own disk."""
         assert name not in self.members
         self.members[name] = Member(name, settings, disk, self._tell)
 
     def advance(self, name: str) -> None:
-        """Let one member do all that it has to do."""
+        """Process all pending work of one member."""
         self.post(self.members[name].advance())
 
     def post(self, letters: Iterable[Letter]) -> None:
-        """Put messages on their way, except those over links that are cut."""
+        """Queue messages for delivery, except those over links that are cut."""
         for letter in letters:
             is_lost = (letter.sender, letter.receiver) in self.cut or letter.receiver not in self.members
             self._tell(letter.told() + (" (lost)" if is_lost else ""))
@@ -269,13 +269,13 @@ class Group:
                 self.letters.append(Letter(letter.receiver, letter.sender, SnapshotReport(ok=False)))
 
     def take(self, is_wanted: Callable[[Letter], bool]) -> list[Letter]:
-        """Take messages off their way."""
+        """Remove messages from the network."""
         taken = [letter for letter in self.letters if is_wanted(letter)]
         self.letters = [letter for letter in self.letters if not is_wanted(letter)]
         return taken
 
     def deliver(self, letter: Letter, is_newest: bool = True) -> None:
-        """Hand a message over; of a snapshot, the newest that the sender has by now, or the one that was meant."""
+        """Deliver a message. For a snapshot, deliver either the sender's newest one or the one originally sent."""
         content = letter.content
         if isinstance(content, InstallSnapshot):
             newest = self.members[letter.sender].disk.snapshot
@@ -288,7 +288,7 @@ class Group:
             self.members[letter.receiver].receive(letter)
 
     def stabilize(self, names: Sequence[str]) -> None:
-        """Let these members act and hear each other until they come to rest."""
+        """Let these members run and exchange messages until they are idle."""
         for _ in range(STEPS_MAX):
             for name in names:
                 self.advance(name)

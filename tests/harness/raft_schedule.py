@@ -30,7 +30,7 @@ SETTINGS = Settings(
     uncommitted_bytes_max=400,
     memory_bytes_max=60,
 )
-"""Small, so that every bound is met."""
+"""Small, so that every limit is reached."""
 
 
 def check_complete(raft: Raft, entry: Entry, committed_in: int) -> None:
@@ -40,7 +40,7 @@ def check_complete(raft: Raft, entry: Entry, committed_in: int) -> None:
 
 
 def told(member: Member) -> str:
-    """Tell the state of a member in a line."""
+    """Describe the state of a member in one line."""
     raft, log = member.raft, member.raft.log
     positions = f"applied {log.applied} committed {log.committed} durable {log.durable} last {log.last_index}"
     quarantine = f" quarantined until {raft.lost_commit_index}" if raft.is_quarantined else ""
@@ -52,7 +52,7 @@ def told(member: Member) -> str:
 
 
 class Schedule:
-    """A group, its network, and the chance that moves them."""
+    """A group, its network, and the random generator that drives them."""
 
     def __init__(
         self, seed: int, voters: int, *, settings: Settings = SETTINGS, changes: bool = False, losses: bool = False
@@ -136,7 +136,7 @@ class Schedule:
         return [member for member in self.members.values() if member.is_up]
 
     def run(self, steps: int) -> None:
-        """Let ``steps`` random things happen."""
+        """Run ``steps`` random events."""
         pick = self.chance.choice
         actions: list[tuple[int, Callable[[], None]]] = [
             (400, self.deliver_one),
@@ -170,7 +170,7 @@ class Schedule:
                 self.check_logs()
 
     def deliver_one(self) -> None:
-        """Deliver any message whose way is not cut, often the oldest."""
+        """Deliver a random message whose link is not cut, often the oldest."""
         if self.letters:
             position = 0 if self.chance.random() < 0.6 else self.chance.randrange(len(self.letters))
             letter = self.letters.pop(position)
@@ -180,13 +180,13 @@ class Schedule:
                 self.letters.append(letter)
 
     def campaign_one(self) -> None:
-        """Let a member campaign long before its time."""
+        """Let a member campaign long before its election timeout."""
         for member in self.chance.sample(self.up(), k=min(1, len(self.up()))):
             member.raft.campaign()
             member.advance()
 
     def cut_one(self) -> None:
-        """Cut a leader or another member, sometimes two, off from the others; what is on its way is late or lost."""
+        """Partition one or two members, often the leader, from the others; messages in flight are delayed or lost."""
         leading = [member.name for member in self.leading()]
         count = 2 if len(self.members) > 3 and self.chance.random() < 0.5 else 1
         self.cut = set(self.chance.sample(sorted(self.members), k=count))
@@ -197,11 +197,11 @@ class Schedule:
                 self.drop(letter)
 
     def mend(self) -> None:
-        """End a cut."""
+        """Heal a partition."""
         self.cut = set()
 
     def deliver(self, letter: Letter) -> None:
-        """Hand a message to its receiver, if that runs; tell the sender how a snapshot got on."""
+        """Deliver a message if its receiver is running; for a snapshot, report the result to the sender."""
         receiver = self.members[letter.receiver]
         if receiver.is_up:
             receiver.receive(letter)
@@ -218,7 +218,7 @@ class Schedule:
             member.advance()
 
     def finish_one(self) -> None:
-        """Let a disk be done with one or several writes."""
+        """Complete one or several writes of a disk."""
         busy = [member for member in self.up() if member.writes]
         if busy:
             member = self.chance.choice(busy)
@@ -262,7 +262,7 @@ class Schedule:
             self.drop(self.chance.choice(self.letters))
 
     def drop(self, letter: Letter) -> None:
-        """Lose ``letter``; of a snapshot the sender learns that it did not arrive."""
+        """Drop ``letter``; if it is a snapshot, report the failure to the sender."""
         self.letters.remove(letter)
         sender = self.members[letter.sender]
         if isinstance(letter.message, InstallSnapshot) and sender.is_up and sender.life == letter.sender_life:
@@ -270,7 +270,7 @@ class Schedule:
             sender.advance()
 
     def repeat_one(self) -> None:
-        """Put a copy of a message on its way."""
+        """Duplicate a message."""
         if self.letters and len(self.letters) < 200:
             self.letters.append(self.chance.choice(self.letters))
 
@@ -340,7 +340,7 @@ class Schedule:
     # -- healing ------------------------------------------------------------------------------------------------------
 
     def heal(self, rounds: int = 400) -> None:
-        """Let nothing fail any more, and check that the group agrees on a new entry within ``rounds`` ticks."""
+        """Stop injecting faults, and check that the group commits a new entry within ``rounds`` ticks."""
         self.mend()
         for member in self.members.values():
             if not member.is_up:
@@ -357,7 +357,7 @@ class Schedule:
         raise AssertionError("\n".join(["no agreement", *map(told, self.members.values())]))
 
     def settle(self) -> None:
-        """Deliver and write everything there is where nothing is cut, a bounded number of times."""
+        """Deliver all messages over intact links and complete all writes, a bounded number of times."""
         for _ in range(30):
             letters, self.letters = self.letters, []
             late = [letter for letter in letters if (letter.sender in self.cut) is not (letter.receiver in self.cut)]
@@ -378,7 +378,7 @@ class Schedule:
                 return
 
     def is_agreed(self) -> bool:
-        """Tell whether there is a leader and every member of its configuration has applied all that it has."""
+        """Return whether there is a leader, and every member of its configuration has applied its whole log."""
         leading = self.leading()
         if not leading:
             return False

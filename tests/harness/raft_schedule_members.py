@@ -1,4 +1,4 @@
-"""Members of a random schedule: a shipped ``Raft`` each, its driver, and a disk that keeps what a crash leaves.
+"""Members of a random schedule, each with the real ``Raft``, a driver, and a simulated disk.
 
 The driver keeps the order of the core's docstring: persist, send, report, apply. Writes finish when the schedule says
 so.
@@ -21,7 +21,7 @@ STAMP_MS = 7
 
 
 class Letter(NamedTuple):
-    """A message on its way, with the life of its sender and of its receiver."""
+    """A message in flight, with the restart counts of its sender and its receiver."""
 
     sender: str
     sender_life: int
@@ -30,7 +30,7 @@ class Letter(NamedTuple):
 
 
 class Write(NamedTuple):
-    """A Ready on its way to the disk."""
+    """A Ready that is being written."""
 
     ready: Ready
     term: int
@@ -48,7 +48,7 @@ class Image(NamedTuple):
 
 
 class Disk:
-    """What a crash leaves."""
+    """The data that survives a crash."""
 
     def __init__(self, configuration: Configuration, *, quarantined: bool = False) -> None:
         self.hard_state = HardState(0, "", quarantined)
@@ -64,7 +64,7 @@ class Disk:
         return self.first_index + len(self.entries) - 1
 
     def holds(self, index: int, term: int) -> bool:
-        """Tell whether the entry is here, or covered by the snapshot."""
+        """Return whether the entry is in the log or covered by the snapshot."""
         if index <= self.image.last_index or index < self.first_index:
             return True
         return index <= self.last_index and self.entries[index - self.first_index].term == term
@@ -92,7 +92,7 @@ class Disk:
         self.commit_index = max(self.commit_index, write.commit_index)
 
     def begin_behind_image(self, index: int, term: int) -> None:
-        """Drop the log: it goes on behind a received snapshot."""
+        """Drop the log, which continues after a received snapshot."""
         self.first_index = index + 1
         self.base_term = term
         self.entries = []
@@ -163,7 +163,7 @@ class Member:
         self.is_up = False
 
     def advance(self) -> None:
-        """Do the driver's duties until there are none."""
+        """Process Readies until there are none."""
         for _ in range(100):
             ready = self.raft.ready()
             if ready is not None:
@@ -198,7 +198,7 @@ class Member:
         return bool(entries)
 
     def send(self, messages: list[tuple[str, Message]]) -> None:
-        """Put messages on their way; a snapshot goes as what the newest file holds."""
+        """Queue messages for delivery; a snapshot message carries the newest snapshot."""
         for peer, message in messages:
             sent = message
             if isinstance(message, InstallSnapshot):
@@ -224,7 +224,7 @@ class Member:
         self.raft.persisted(last.term, last.last_index, STAMP_MS, last.last_term)
 
     def receive(self, letter: Letter) -> None:
-        """Take a message, unless its sender has started anew since."""
+        """Receive a message, unless its sender has restarted since."""
         if letter.sender_life < self.peer_lives.get(letter.sender, 0):
             return
         self.peer_lives[letter.sender] = letter.sender_life

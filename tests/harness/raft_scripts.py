@@ -1,4 +1,4 @@
-"""Stories of a consensus group as text files: commands, and what the members say and do.
+"""Runs text files with scenarios of a consensus group: commands, and the members' expected output.
 
 Layout of a script::
 
@@ -41,7 +41,7 @@ CHANGES: Final = {
 
 
 class Words(NamedTuple):
-    """A command line, cut."""
+    """A parsed command line."""
 
     name: str
     plain: list[str]
@@ -172,7 +172,7 @@ class Story:
         self.crash(words)
 
     def set_chance(self, words: Words) -> None:
-        """NAME NUMBER: what chance answers: 0 is the shortest timeout."""
+        """NAME NUMBER: set the value of every random draw; 0 gives the shortest timeout."""
         self.group.members[words.plain[0]].chance_value = int(words.plain[1])
 
     # -- what comes in ------------------------------------------------------------------------------------------------
@@ -278,7 +278,7 @@ class Story:
             self.group.advance(name)
 
     def stabilize(self, words: Words) -> None:
-        """[NAME…]: let these, or all, act and hear each other until they come to rest."""
+        """[NAME…]: let these members, or all, run and exchange messages until they are idle."""
         self.group.stabilize(words.plain or list(self.group.members))
 
     def deliver(self, words: Words) -> None:
@@ -323,7 +323,7 @@ class Story:
     # -- what there is ------------------------------------------------------------------------------------------------
 
     def messages(self, words: Words) -> None:
-        """Show what is on its way."""
+        """Show the messages in flight."""
         self.told += [letter.told() for letter in self.group.letters if _fits(letter, words)]
 
     def state(self, words: Words) -> None:

@@ -1,4 +1,4 @@
-"""How the stories of tests/scripts/raft tell of entries, messages and members.
+"""Formats entries, messages and members for the scenarios of tests/scripts/raft.
 
 A position in the log is ``index/term``: ``5/2`` is the fifth entry, written by the leader of term 2.
 """
@@ -26,7 +26,7 @@ SHOWN_BYTES_MAX = 16
 
 
 def members(configuration: Configuration) -> str:
-    """Tell who belongs to the group; of a joint configuration the new voters come first."""
+    """Format the members of a group; in a joint configuration the new voters come first."""
     words = f"({' '.join(configuration.voters)})"
     if configuration.is_joint:
         words += f" and ({' '.join(configuration.outgoing)})"
@@ -40,7 +40,7 @@ def members(configuration: Configuration) -> str:
 
 
 def entry(one: Entry) -> str:
-    """Tell an entry."""
+    """Format an entry."""
     position = f"{one.index}/{one.term}"
     if one.kind == EntryKind.NOOP:
         return f"{position} no-op"
@@ -52,14 +52,14 @@ def entry(one: Entry) -> str:
 
 
 def entries(some: Sequence[Entry]) -> str:
-    """Tell entries that follow each other; a long row by its ends."""
+    """Format consecutive entries; of a long run, only the first and the last."""
     if len(some) > 4:
         return f"{entry(some[0])} … {entry(some[-1])}"
     return ", ".join(entry(one) for one in some)
 
 
 def message(one: Message) -> str:
-    """Tell a message, with the term of its sender."""
+    """Format a message, with the term of its sender."""
     words = f"term {one.term}: {_content(one)}"
     read_round = getattr(one, "read_round", 0)
     return f"{words}, round {read_round}" if read_round else words

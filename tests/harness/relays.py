@@ -1,4 +1,4 @@
-"""Relays between the nodes of a cluster: links that can be cut, each way apart, without any privilege.
+"""TCP relays between the nodes of a cluster, which can cut a link in each direction without privileges.
 
 Each node is reached by its peers through a relay in this process, at the address that it advertises. The relay looks up
 which node's process has the other end of a connection, so it knows both ends of every link. What is cut is not passed
@@ -24,13 +24,13 @@ from tests.harness.process import TIMEOUT_S
 
 PART_BYTES: Final = 1 << 16
 TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
-"""gRPC dials IPv4 by sockets that are of IPv6."""
+"""gRPC connects to IPv4 addresses through IPv6 sockets."""
 LOCAL, INODE = 1, 9
 """Columns of these tables."""
 
 
 def has_socket(pid: int, port: int) -> bool:
-    """Tell whether a process has a socket with this local port; False when the process has ended."""
+    """Return whether a process has a socket with this local port; False if the process has exited."""
     inodes = set()
     for table in filter(Path.exists, TABLES):
         for line in table.read_text().splitlines()[1:]:
@@ -49,7 +49,7 @@ def has_socket(pid: int, port: int) -> bool:
 
 
 class Relays:
-    """One relay for each node; use it as a context manager. ``pids``: of the nodes that run, by name."""
+    """One relay for each node; use it as a context manager. ``pids`` has the running nodes' ids, by name."""
 
     def __init__(self, ports: Mapping[str, int], pids: Callable[[], Mapping[str, int]]) -> None:
         """Listen for the nodes, of which each has its peer port."""
@@ -63,7 +63,7 @@ class Relays:
         self._listeners = {name: socket.create_server(("127.0.0.1", 0)) for name in ports}
 
     def address(self, name: str) -> str:
-        """Return where a node is reached by the others."""
+        """Return the address at which the other nodes reach a node."""
         return f"127.0.0.1:{self._listeners[name].getsockname()[1]}"
 
     def __enter__(self) -> Relays:
@@ -87,12 +87,12 @@ class Relays:
             listener.close()
 
     def cut(self, source: str, target: str) -> None:
-        """Pass nothing on from one node to another."""
+        """Stop relaying from one node to another."""
         with self._changed:
             self._cuts.add((source, target))
 
     def heal(self) -> None:
-        """Pass everything on, also what was held back."""
+        """Resume relaying, including what was held back."""
         with self._changed:
             self._cuts.clear()
             self._changed.notify_all()
@@ -131,7 +131,7 @@ class Relays:
         self._begin(self._carry, far, near, open_ways, (target, source))
 
     def _carry(self, source: socket.socket, target: socket.socket, open_ways: list[int], way: tuple[str, str]) -> None:
-        """Pass on what comes one way until the connection ends."""
+        """Relay one direction until the connection ends."""
         received = b"all that comes"
         while received:
             try:

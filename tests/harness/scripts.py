@@ -1,4 +1,4 @@
-"""Conversations as text files: commands and what is answered, as redis-cli shows it.
+"""Runs text files with commands and their expected replies, in the format of redis-cli.
 
 Layout of a script::
 
@@ -103,18 +103,18 @@ def _reply_after(lines: list[str], number: int) -> list[str]:
 
 
 def possible(steps: list[Step], table: CommandTable) -> list[Step]:
-    """Return the steps that need no command which is still to come."""
+    """Return the steps whose commands are all implemented."""
     return [step for step in steps if "unknown" in step.expected.lower() or are_there(step.command, table)]
 
 
 def are_there(command: list[bytes], table: CommandTable) -> bool:
-    """Tell whether the table has a command, and those that Lua calls for it."""
+    """Return whether the table has a command and, for a script, the commands that it calls."""
     called = [command[0], *_CALLED.findall(b" ".join(command))]
     return all(table.find(name) is not None for name in called)
 
 
 def replies_to(steps: list[Step], conversation: Conversation) -> list[str]:
-    """Hold the conversation from an empty keyspace on; return the replies as text."""
+    """Run the commands, starting with an empty keyspace; return the replies as text."""
     opening = [[b"FLUSHALL"], [b"SELECT", b"0"]]
     replies = conversation.send([*opening, *(step.command for step in steps)])
     return [shown(reply) for reply in replies[len(opening) :]]

@@ -1,4 +1,4 @@
-"""Several clients over TCP, each connected to one of some nodes in turn: a place where scripts/several is played.
+"""Runs the scenarios of scripts/several over TCP, with the clients spread over the given nodes.
 
 Guarantees: a step is in the log before the next one begins, whatever node it was sent to.
 Leaves to the caller: nodes of its own, for each scenario begins without keys.
@@ -14,9 +14,9 @@ from tests.harness.resp2 import encode_command
 from tests.harness.several_clients import replies_in
 
 PATIENCE_S = 10.0
-"""So long what is expected may take to come: machines are busy."""
+"""How long an expected reply may take on a busy machine."""
 MOMENT_S = 0.02
-"""So long nobody receives anything more before a step is over. What comes later is too much in the next one."""
+"""A step ends after this time without a reply. A later reply fails the next step."""
 
 
 class _Client:
@@ -83,7 +83,7 @@ class ServedClients:
         self._settle()
 
     def id_of(self, client: str) -> int:
-        """Return what CLIENT ID answers a client."""
+        """Return a client's reply to CLIENT ID."""
         return self._ids.get(client) or self._client(client).id
 
     def close(self, client: str) -> None:
@@ -96,7 +96,7 @@ class ServedClients:
         time.sleep(duration_ms / 1000)
 
     def received(self, count: int) -> list[tuple[str, bytes]]:
-        """Return what clients receive until it is quiet, for a moment once there is as much as ``count``."""
+        """Return the replies that clients receive: wait for ``count`` of them, then briefly for unexpected ones."""
         found: dict[str, list[bytes]] = {name: [] for name in sorted(self._clients)}
         quiet_s = time.monotonic() + (PATIENCE_S if count else MOMENT_S)
         while time.monotonic() < quiet_s:
@@ -111,7 +111,7 @@ class ServedClients:
         return [(name, reply) for name, replies in found.items() for reply in replies]
 
     def _settle(self) -> None:
-        """Wait until each node's log has what was sent to it: a write is behind all that came to the node before."""
+        """Wait until each node's log has what was sent to it, by a write that is ordered after all earlier ones."""
         for control in self._controls:
             control.call(b"DEL", b"nosuch")
 

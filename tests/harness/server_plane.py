@@ -1,4 +1,4 @@
-"""The server plane without a server: commands run against a node whose every figure a test can set.
+"""Runs server commands, such as INFO and CLIENT, against a fake node whose state a test sets.
 
 Guarantees: commands go through the table as the service does it: look-up, arity, then the row's function; errors become
 error replies. Time (``after``) passes only when a test says so.
@@ -27,14 +27,14 @@ from replication.feature_level import NEWEST_LEVEL
 
 
 class FakeMemory:
-    """Accounting that says what it is told."""
+    """Memory accounting that returns the values a test sets."""
 
     def __init__(self) -> None:
         self.used_bytes = 0
 
 
 class FakeMachine:
-    """Databases and nothing around them."""
+    """The databases without the rest of the state machine."""
 
     def __init__(self, databases: int) -> None:
         clock = Clock()
@@ -76,7 +76,7 @@ class FakeGroup:
         self.all_members = [MemberView("n1", True, "127.0.0.1:6379", "127.0.0.1:7401")]
         self.all_peers: list[PeerView] = []
         self.sightings: dict[str, Sighting] = {}
-        """What a node knows that does not lead."""
+        """The cluster as a follower sees it."""
 
     @property
     def is_master(self) -> bool:
@@ -116,7 +116,7 @@ class FakeSnapshots:
 
 
 class FakeSession(Session):
-    """A caller that remembers how it was closed."""
+    """A client that records how it was closed."""
 
     def __init__(self, session_id: int, address: str = "127.0.0.1:50000", created_s: float = 0.0) -> None:
         super().__init__(session_id, address, "127.0.0.1:6379", created_s)
@@ -126,16 +126,16 @@ class FakeSession(Session):
 
     @property
     def query_buffer_bytes(self) -> int:
-        """What a test set."""
+        """Return the value that the test set."""
         return self.query_bytes
 
     @property
     def output_buffer_bytes(self) -> int:
-        """What a test set."""
+        """Return the value that the test set."""
         return self.output_bytes
 
     def close(self, after_replies: bool = True) -> None:
-        """Remember."""
+        """Record the call."""
         self.closed_after_replies = after_replies
         self.is_closed = True
 
@@ -152,7 +152,7 @@ class FakeForwarder:
 
 
 class FakeNode(ThisNode):
-    """A node as others see it, with parts that a test sets."""
+    """A fake node, with parts that a test sets."""
 
     blocked_clients = timed_clients = 0
     machine: FakeMachine
@@ -195,7 +195,7 @@ class FakeNode(ThisNode):
 
 
 class FakeService:
-    """The path of commands: those of the data plane run at once, on the node's own keyspace."""
+    """A fake dispatcher, which runs data commands immediately on the node's own keyspace."""
 
     def __init__(self, node: FakeNode) -> None:
         self.machine = node.machine
@@ -206,11 +206,11 @@ class FakeService:
         self.timers: list[tuple[float, Callable[[], None]]] = []
 
     def pause(self, until_ms: int, writes_only: bool) -> None:
-        """Remember."""
+        """Record the call."""
         self.paused = (until_ms, writes_only)
 
     def unpause(self) -> None:
-        """Forget."""
+        """Clear the recorded pause."""
         self.paused = None
 
     def wait_for_copies(
@@ -221,7 +221,7 @@ class FakeService:
         answer: Callable[[int, bool], Reply],
         is_enough: Callable[[Reply], bool],
     ) -> Pending:
-        """Remember."""
+        """Record the call."""
         self.waits.append((timeout_ms, answer, is_enough))
         return Pending()
 
@@ -241,14 +241,14 @@ class FakeService:
         answered(replies)
 
     def track(self, session: Session, mode: TrackingMode | None) -> None:
-        """Remember."""
+        """Record the call."""
         session.tracking = mode
 
     def end_feeds(self, session: Session) -> None:
         """Do nothing."""
 
     def digest(self, pending: Pending) -> None:
-        """Walk over the keys at once."""
+        """Scan all keys immediately."""
         walk, digest = SnapshotWalk(self.machine.databases), DatasetDigest(self.machine.context.clock.stamp_ms)
         while (chunk := walk.next_slice(1000)) is not None:
             digest.add(chunk)
@@ -261,11 +261,11 @@ class FakeService:
         return pending
 
     def after(self, seconds: float, act: Callable[[], None]) -> None:
-        """Remember; ``run_timers`` lets time pass."""
+        """Record the timer; ``run_timers`` fires it."""
         self.timers.append((seconds, act))
 
     def run_timers(self) -> None:
-        """Let all timers come due."""
+        """Fire all timers."""
         timers, self.timers = self.timers, []
         for _seconds, act in timers:
             act()
@@ -298,7 +298,7 @@ class Caller:
             return ErrorReply(error)
 
     def answer(self, args: Args) -> Reply | Pending:
-        """Run one command and return its reply, also one that it has waited for."""
+        """Run one command and return its reply, waiting for it if the command blocks."""
         reply = self.run(args)
         if isinstance(reply, Pending) and reply.is_resolved:
             replies: list[Reply] = []

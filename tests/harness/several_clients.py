@@ -1,4 +1,4 @@
-"""Conversations of several clients with one node, as text files.
+"""Runs text files with scenarios in which several clients talk to one node.
 
 Layout of a script::
 
@@ -38,7 +38,7 @@ SEVERAL = SCRIPTS.parent / "several"
 
 
 class Step(NamedTuple):
-    """One line that does something, and what came after it: (client, reply) in the order of the clients' names."""
+    """One action of a scenario and its replies, as (client, reply) in the order of the clients' names."""
 
     line_number: int
     line: str
@@ -46,7 +46,7 @@ class Step(NamedTuple):
 
 
 class Place(Protocol):
-    """Where the clients are: a node of the test."""
+    """The node that a scenario's clients connect to."""
 
     def begin(self) -> None:
         """Begin a scenario."""
@@ -71,7 +71,7 @@ class Place(Protocol):
 
 
 def steps_of(path: Path, without: Collection[str] = ()) -> list[Step]:
-    """Return the steps of a script, but for scenarios that have one of some commands."""
+    """Return the steps of a script, except for scenarios that use one of the given commands."""
     steps: list[Step] = []
     for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
         if match := re.match(r"(\w+)< (.*)", line):
@@ -98,7 +98,7 @@ def _is_possible(scenario: list[Step], without: Collection[str]) -> bool:
 
 
 def play(path: Path, place: Place, without: Collection[str] = ()) -> None:
-    """Play a script, but for scenarios that have one of some commands, and check every reply."""
+    """Run a script and check every reply, except in scenarios that use one of the given commands."""
     hidden = ""
     for step in steps_of(path, without):
         if step.line.startswith("%hide "):

@@ -80,7 +80,7 @@ class ShardProcesses:
         return [node for shard in self.shards.values() for node in shard.running()]
 
     def shard_ctl(self, *arguments: str, at: ClusterNode | None = None) -> str:
-        """Run ``redan ctl shard`` in this process; return what it prints. Raises RuntimeError with its complaint."""
+        """Run ``redan ctl shard`` in this process; return its output. Raises RuntimeError with its error message."""
         said, complaint = StringIO(), StringIO()
         with redirect_stdout(said), redirect_stderr(complaint):
             code = run_command(["ctl", "shard", *arguments, "--endpoint", (at or self.nodes()[0]).grpc_endpoint])
@@ -89,7 +89,7 @@ class ShardProcesses:
         return said.getvalue()
 
     def prepare(self) -> None:
-        """Turn the rules of shards on."""
+        """Prepare the cluster for shards."""
         level = NEWEST_LEVEL if self._program is TODAY else LEVEL_3
         for node in self[0].running():
             self[0].until(partial(node.has_said, "feature_level_reached", feature_level=level), "the level")

@@ -1,4 +1,4 @@
-"""A disk so small that a test fills it: a file system in memory, where that is allowed.
+"""A small in-memory file system that a test can fill, where mounting is allowed.
 
 Guarantees: leaving the context unmounts it, also while a process still has files on it.
 """

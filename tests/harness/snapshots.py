@@ -1,4 +1,4 @@
-"""Snapshot files for tests of those who carry them."""
+"""Snapshot files for tests of snapshot transfer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def write_snapshot(
     size: int = 2_000_000,
     configuration: bytes | None = None,
 ) -> Path:
-    """Write a snapshot of about so many bytes; return its path."""
+    """Write a snapshot of about the given size; return its path."""
     disk.make_dirs(directory)
     encoded = membership.encode(MEMBERS) if configuration is None else configuration
     finished: list[Path] = []

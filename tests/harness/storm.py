@@ -1,4 +1,4 @@
-"""Faults of several nodes at once, that begin and end whenever chance says so, while a majority stays well.
+"""Random, overlapping faults of several nodes, while a majority stays healthy.
 
 Guarantees: never more nodes ail than leave a majority, and one counts as ailing until it has everything again; after
 each step the cluster acknowledges writes, or the load raises.
@@ -15,13 +15,13 @@ from tests.harness.cluster_processes import ClusterNode
 from tests.harness.failovers import Fault, Trial, Undo, raft_of
 
 LEADER_SHARE: Final = 0.5
-"""Of the faults, those that befall whoever leads then."""
+"""The share of faults that hit the current leader."""
 ACKNOWLEDGED: Final = 10
 """Writes after each step."""
 
 
 class Storm:
-    """What ails in a cluster of which nobody waits until it is whole."""
+    """The current faults of a cluster that never gets time to recover fully."""
 
     def __init__(self, trial: Trial, kinds: Mapping[str, Fault], random: Random) -> None:
         self.faults = 0
@@ -35,7 +35,7 @@ class Storm:
         return f"{self.faults} faults, {self.faults_of_leaders} of them of leaders"
 
     def step(self) -> None:
-        """Let one more node fail, or one that ails come back; then wait until writes are acknowledged."""
+        """Make one more node fail, or let a failed one recover; then wait until writes are acknowledged."""
         ailing_max = (len(self._trial.cluster.nodes) - 1) // 2
         if self._ailing and (len(self._ailing) == ailing_max or self._random.random() < 0.5):
             self._end(self._random.randrange(len(self._ailing)))
@@ -44,7 +44,7 @@ class Storm:
         self._trial.load.wait_for(ACKNOWLEDGED)
 
     def calm(self) -> None:
-        """Let all come back."""
+        """Let all nodes recover."""
         while self._ailing:
             self._end(0)
 

@@ -14,5 +14,5 @@ CHARACTERS: Final = (st.integers(0, 0x7F) | st.integers(0x80, 0xD7FF) | st.integ
 
 
 def texts(size_max: int) -> st.SearchStrategy[str]:
-    """Return a strategy for texts of at most so many characters."""
+    """Return a strategy for texts of at most the given length."""
     return st.lists(CHARACTERS, max_size=size_max).map("".join)

@@ -16,7 +16,7 @@ from tests.harness.process import NodeProcess
 
 USER: Final = "app"
 PASSWORD: Final = "grün: 1"
-"""Only basic authentication can carry it."""
+"""Only basic authentication can carry this password."""
 SERVER_NAME: Final = "redan.test"
 
 
@@ -46,7 +46,7 @@ def address_of(node: NodeProcess, plane: str = "grpc_tls") -> str:
 
 
 def add_user(node: NodeProcess, name: str = USER, *limits: str) -> None:
-    """Add a user with PASSWORD, who may do all that the limits leave."""
+    """Add a user with PASSWORD, who has all permissions except for the given limits."""
     with node.client() as client:
         client.execute_command("ACL", "SETUSER", name, "on", f">{PASSWORD}", "~*", "+@all", *limits)
 

@@ -1,4 +1,4 @@
-"""Work counted instead of timed, so that a test of cost says the same on a busy machine.
+"""Counts work instead of timing it, so that a test of cost gives the same result on a busy machine.
 
 Guarantees: the same act on the same state gives the same number. What a loop in Python does is counted at each turn,
 also inside comprehensions; a call into C counts as one, however long it takes there.

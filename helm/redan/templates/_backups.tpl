@@ -29,7 +29,7 @@
 {{- end }}
 {{- end -}}
 
-{{- /* Fills an empty volume before the node starts. Beside running nodes, a pod that lost its volume would found a
+{{- /* Fills an empty volume before the node starts. Beside running nodes, a pod that lost its volume would start a
 second cluster, so there must be no other node. */ -}}
 {{- define "redan.restoreContainer" -}}
 {{- $restore := .Values.restore -}}

@@ -1,4 +1,4 @@
-{{- /* The credentials with which a node meets the others, and those that it accepts besides during a rotation. The check
+{{- /* The credentials with which a node authenticates to its peers, and those it also accepts during a rotation. The check
 before an upgrade gets them too, to try them on the running nodes. The password itself is in redan.callerVolumes. */ -}}
 
 {{- /* A list of volumes. `files` has the key, the file name and the variable of each file; `optional` a switch's variable. */ -}}

@@ -8,7 +8,7 @@
 {{ end -}}
 
 {{- /* Defaults that fit the container's memory limit, half of which is meant for maxmemory. A script can take three
-times its bound, and all clients together twice theirs. No bound exceeds the node's own default. */ -}}
+times its limit, and all clients together twice theirs. No limit exceeds the node's own default. */ -}}
 {{- define "redan.memoryBounds" -}}
 {{- with get (get (.Values.resources | default dict) "limits" | default dict) "memory" -}}
 {{- $share := div (include "redan.bytes" . | int64) (mul 16 1024 1024) -}}

@@ -47,7 +47,7 @@ secret: {{ $tls.clientSecret | default (eq $tls.issuedBy "certManager" | ternary
 stem: {{ and (eq $tls.issuedBy "selfSigned") (not $tls.clientSecret) | ternary "client" "tls" }}
 {{- end -}}
 
-{{- /* The admin port for a probe. The kubelet verifies no certificate, and probes are asked for none. */ -}}
+{{- /* The admin port for a probe. The kubelet verifies no certificate, and probes need no client certificate. */ -}}
 {{- define "redan.probePort" -}}
 {{- if .Values.clientTls.only -}}
 port: https-admin

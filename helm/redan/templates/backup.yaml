@@ -49,7 +49,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # The pod of a job cannot change, so another pod needs another name.
+  # A job's pod template is immutable, so a changed template needs a new job name.
   name: {{ include "redan.fullname" . }}-first-backup-{{ sha256sum $pod | trunc 5 }}
   namespace: {{ .Release.Namespace }}
   labels:

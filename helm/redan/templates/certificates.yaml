@@ -1,5 +1,5 @@
 {{- include "redan.addDefaults" . -}}
-{{- /* Objects of cert-manager. Without an issuerRef, clients and nodes each get an authority of their own, so that the
+{{- /* Objects of cert-manager. Without an issuerRef, clients and nodes each get a CA of their own, so that the
 certificate of a client never passes for that of a node. */ -}}
 
 {{- define "redan.certManagerObject" -}}
@@ -29,7 +29,7 @@ spec:
   commonName: {{ $issuer.name }}
   isCA: true
   duration: 87600h
-  # A renewed authority keeps its key, so that what it signed before stays valid.
+  # A renewed CA keeps its key, so that what it signed before stays valid.
   privateKey:
     algorithm: ECDSA
     rotationPolicy: Never
@@ -45,7 +45,7 @@ spec:
 {{ include "redan.certManagerObject" (list $ "Certificate" $secret) }}
 spec:
   secretName: {{ $secret }}
-  # Nodes warn 30 days before the end, which is when cert-manager would renew by default.
+  # Nodes warn 30 days before it expires, which is when cert-manager would renew by default.
   duration: 2160h
   renewBefore: 960h
   privateKey:

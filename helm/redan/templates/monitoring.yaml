@@ -15,7 +15,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # Through the service that has every node, ready or not.
+  # Scrapes through the service that lists every node, ready or not.
   selector:
     matchLabels:
       {{- include "redan.selector" (list . "peers") | nindent 6 }}

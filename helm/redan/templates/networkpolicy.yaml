@@ -15,7 +15,7 @@ spec:
       {{- include "redan.allNodes" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Nodes of this release among themselves.
+    # Traffic between the nodes of this release.
     - from:
         - podSelector:
             matchLabels:

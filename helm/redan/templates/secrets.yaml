@@ -1,7 +1,7 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.secretsToMake" . }}
-{{- /* A password or key that a template invents is another one at each rendering. So none is invented here: a job makes the
-secrets where there are none, before the first pods, and finds them there ever after. */ -}}
+{{- /* A password or key that a template generates changes each time the chart is rendered. So a job creates the missing
+secrets before the first pods start, and later runs keep them. */ -}}
 {{- $name := printf "%s-secrets" (include "redan.fullname" .) }}
 apiVersion: v1
 kind: ServiceAccount

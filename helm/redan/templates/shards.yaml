@@ -10,7 +10,7 @@ hook: `helm --wait` runs those only when all pods are ready, and no further shar
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # The pod of a job cannot change, so another pod needs another name.
+  # A job's pod template is immutable, so a changed template needs a new job name.
   name: {{ include "redan.fullname" . }}-prepare-{{ sha256sum $pod | trunc 5 }}
   namespace: {{ .Release.Namespace }}
   labels:

@@ -17,7 +17,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "redan.peers" . }}
-  # All at once: a cluster is founded when its members see each other. Updates go one by one all the same.
+  # Pods start together, because a new cluster forms only when its members see each other. Updates still go one by one.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   revisionHistoryLimit: 5
@@ -73,7 +73,7 @@ metadata:
     redan/settings: {{ include "redan.toml" . | toJson }}
     redan/start: {{ .Files.Get "files/start.py" | toJson }}
 spec:
-  # The sum of what a stop may take, so that nothing is killed on its way.
+  # Covers every step of a graceful shutdown, so that the kubelet does not kill the node midway.
   terminationGracePeriodSeconds: {{ add .Values.shutdown.waitSeconds .Values.shutdown.drainSeconds .Values.shutdown.snapshotSeconds }}
   {{- $keys := dict "machines" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
   {{- if or (ne .Values.spread.machines "none") (ne .Values.spread.zones "none") }}
@@ -99,7 +99,7 @@ spec:
   containers:
     - name: redan
       # Becomes `redan serve`, as process 1.
-      # A stop that comes before start.py can hear it waits.
+      # A SIGTERM that arrives before start.py has installed its handler stays pending.
       command: [env, --block-signal=TERM, python, /etc/redan/start.py]
       args:
         - --domain={{ $domain }}
@@ -215,7 +215,7 @@ spec:
           {{- include "redan.probePort" . | nindent 10 }}
         {{- toYaml .Values.probes.readiness | nindent 8 }}
       lifecycle:
-        # Only waits, until no client is sent here any more; who belongs to the cluster is not touched.
+        # Waits until the services stop sending clients here. It does not change the cluster's membership.
         preStop:
           exec:
             command: [python, -c, "import time; time.sleep({{ .Values.shutdown.waitSeconds }})"]

@@ -77,7 +77,7 @@ metadata:
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 300
-  # The chart's own does not exist yet.
+  # The chart's own service account does not exist yet.
   serviceAccountName: default
   containers:
     - name: check
