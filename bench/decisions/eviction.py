@@ -39,11 +39,11 @@ Figures = dict[str, float]
 
 def zipf_reads(keys: int, reads: int) -> list[int]:
     """Return the numbers of the keys that are read, by a Zipf law; popularity is not in the order of the numbers."""
-    chance = random.Random(3)
+    rng = random.Random(3)
     sums = list(accumulate(1 / rank for rank in range(1, keys + 1)))
     names = list(range(keys))
-    chance.shuffle(names)
-    return [names[bisect(sums, chance.random() * sums[-1])] for _ in range(reads)]
+    rng.shuffle(names)
+    return [names[bisect(sums, rng.random() * sums[-1])] for _ in range(reads)]
 
 
 def exact(reads: list[int], room: int) -> Figures:
@@ -122,7 +122,7 @@ def redan(reads: list[int], room: int, policy: str, samples: int) -> Figures:
 
 def sampled_dict(reads: list[int], room: int, samples: int) -> Figures:
     """Sampling without a pool, with a dict of times: the plain form."""
-    chance = random.Random(5)
+    rng = random.Random(5)
     used: dict[bytes, int] = {}
     present: list[bytes] = []
     names = [b"key:%012d" % number for number in range(max(reads) + 1)]
@@ -135,7 +135,7 @@ def sampled_dict(reads: list[int], room: int, samples: int) -> Figures:
         else:
             present.append(key)
             if len(present) > room:
-                places = [chance.randrange(0, len(present) - 1) for _ in range(samples)]
+                places = [rng.randrange(0, len(present) - 1) for _ in range(samples)]
                 place = min(places, key=lambda where: used[present[where]])
                 del used[present[place]]
                 present[place] = present.pop()

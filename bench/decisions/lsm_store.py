@@ -26,11 +26,11 @@ def main(arguments: list[str]) -> None:
     database = rocksdict.Rdict(folder, rocksdict.Options(raw_mode=True))
     if act == "write":
         keys = int(arguments[2])
-        chance = random.Random(1)
+        rng = random.Random(1)
         for start in range(0, int(arguments[3]), FILL_BATCH):
             batch = rocksdict.WriteBatch(raw_mode=True)
             for number in range(start, start + FILL_BATCH):
-                batch.put(key_of(chance.randrange(keys)), value_of(number))
+                batch.put(key_of(rng.randrange(keys)), value_of(number))
             database.write(batch)
         found = {"seconds": perf_counter() - started, "written": float(written_bytes(os.getpid()))}
     else:

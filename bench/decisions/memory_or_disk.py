@@ -107,11 +107,11 @@ def measure(quick: bool) -> list[Table]:
             "RocksDB, in its own and the page cache": rocksdb_read(count, folder),
             "4 KiB from the device": device_read(folder, blocks),
         }
-        chance = random.Random(1)
+        rng = random.Random(1)
         rows: list[list[str | float]] = []
         for name, read in ways.items():
             if read is not None:
-                numbers = [chance.randrange(count) for _ in range(reads // 10 if "device" in name else reads)]
+                numbers = [rng.randrange(count) for _ in range(reads // 10 if "device" in name else reads)]
                 median_ns, p99_ns = latencies_ns(read, numbers)
                 rows.append([name, median_ns / 1e3, p99_ns / 1e3, 1e9 / median_ns])
     finally:

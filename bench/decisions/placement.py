@@ -124,8 +124,8 @@ def row(name: str, keys: Sequence[bytes]) -> list[str | float]:
 
 def measure(quick: bool) -> list[Table]:
     """Measure all schemes on random keys."""
-    chance = random.Random(1)
-    keys = [b"user:%d" % chance.randrange(1 << 48) for _ in range(5_000 if quick else 200_000)]
+    rng = random.Random(1)
+    keys = [b"user:%d" % rng.randrange(1 << 48) for _ in range(5_000 if quick else 200_000)]
     head = ["Scheme", "look-up among 10 nodes, ns", "fullest of 3, % above mean", "fullest of 10, % above mean"]
     head += ["moved 3 → 4 nodes, %", "moved 10 → 11 nodes, %"]
     rows: list[list[str | float]] = [row(name, keys) for name in SCHEMES]

@@ -43,10 +43,10 @@ class Workload:
 
     def apply(self, server: Server) -> None:
         """Run it on a server."""
-        chance = random.Random(1)
+        rng = random.Random(1)
         with server.client() as client:
             client.run_many(
-                self.writes, lambda number: encode(b"SET", key_of(chance.randrange(self.keys)), value_of(number))
+                self.writes, lambda number: encode(b"SET", key_of(rng.randrange(self.keys)), value_of(number))
             )
             _await_snapshot(server)
 

@@ -178,9 +178,9 @@ KINDS: dict[str, Callable[[], Index]] = {"heap": LazyHeap, "wheel": Wheel, "slot
 def measure(name: str, count: int) -> dict[str, object]:
     """Run all workloads on one kind of index."""
     make = KINDS[name]
-    chance = random.Random(1)
+    rng = random.Random(1)
     keys = [b"session:%012d" % number for number in range(count)]
-    deadlines = [START_MS + chance.randrange(DAY_MS) for _ in keys]
+    deadlines = [START_MS + rng.randrange(DAY_MS) for _ in keys]
     index = make()
     # A full collection is no matter of the index; the service keeps keys out of it (process/gc_policy).
     gc.collect()
@@ -191,7 +191,7 @@ def measure(name: str, count: int) -> dict[str, object]:
     per_key = index.size_bytes() / count
     renew = Spent()
     for turn in range(count):
-        number = chance.randrange(count)
+        number = rng.randrange(count)
         renewed_ms = deadlines[number] + 1000 + turn % 777
         renew.call(index.add, keys[number], renewed_ms)
         deadlines[number] = renewed_ms

@@ -54,8 +54,8 @@ def set_each(db: Database, commands: list[list[bytes]]) -> None:
 
 def main(show: Callable[[str], object] = print) -> None:
     """Measure and show."""
-    chance = Random(1)
-    keys, new = ([b"user:%016x" % chance.getrandbits(60) for _ in range(count)] for count in (KEYS, CHANGED))
+    rng = Random(1)
+    keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(count)] for count in (KEYS, CHANGED))
     db = Database(0, Clock())
     set_all = partial(set_each if plain is None else plain.set_all, db)
     delete_all = db.delete_all if plain is None else lambda names: plain.delete_all(db, names)

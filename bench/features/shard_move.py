@@ -126,12 +126,12 @@ def move_seconds(pair: Pair) -> float:
 
 def measure(pair: Pair, keys: int) -> tuple[float, float, float]:
     """Return the seconds of the move, and the longest waits on a moving slot and on another in ms."""
-    chance = Random(1)
+    rng = Random(1)
     with RespClient(pair.ports[0]) as client:
         client.fill(keys)
     with ThreadPoolExecutor(3) as pool:
         moved = pool.submit(move_seconds, pair)
-        moving = pool.submit(longest_wait_ms, pair, lambda: key_of(chance.randrange(keys)), moved)
+        moving = pool.submit(longest_wait_ms, pair, lambda: key_of(rng.randrange(keys)), moved)
         staying = pool.submit(longest_wait_ms, pair, lambda: STAYING, moved)
         figures = moved.result(), moving.result(), staying.result()
     with RespClient(pair.ports[0]) as source, RespClient(pair.ports[1]) as target:

@@ -36,12 +36,12 @@ class Probe:
         self._writing = RespClient(port)
         self._watching = RespClient(port)
         self._keys = keys
-        self._chance = random.Random(1)
+        self._rng = random.Random(1)
         self._writing.socket.setblocking(False)
 
     def tick(self) -> float:
         """Write a little, ask once, return the latency of the question in seconds."""
-        number = self._chance.randrange
+        number = self._rng.randrange
         writes = [encode(b"SET", key_of(key := number(self._keys)), value_of(key)) for _ in range(WRITES_PER_TICK)]
         question = encode(b"GET", key_of(number(self._keys)))
         self._drain()

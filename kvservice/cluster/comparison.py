@@ -204,7 +204,7 @@ class _Walk:
                 form.name: cast("StateTable", machine.tables.of(its_class)).digest
                 for its_class, form in TABLE_FORMATS.items()
             }
-            tables["answers to request ids"] = machine.once.digest
+            tables["answers to request ids"] = machine.request_ids.digest
             self._found = Answer(machine.index, {name: digest % (1 << 64) for name, digest in tables.items()})
 
     async def answer(self, node: Node) -> bytes:

@@ -75,7 +75,7 @@ class GroupView:
     @property
     def requests_remembered(self) -> int:
         """The number of replies kept for request-id deduplication."""
-        return len(self._replica.machine.once)
+        return len(self._replica.machine.request_ids)
 
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""

@@ -115,7 +115,7 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
     """Return the calls of an entry whose outcome is unknown, with an error in place of all that is unsafe to retry."""
     counts = Counter(call.session for call in calls)
     again: list[Call] = []
-    has_lost = {session for session, count in counts.items() if session.pending - session.away > count}
+    has_lost = {session for session, count in counts.items() if session.pending - session.forwarded_calls > count}
     """Sessions with a later write whose outcome is, or may be, unknown. A retried read could see it too early."""
     for call in reversed(calls):
         session = call.session

@@ -157,7 +157,7 @@ class Router:
 
     def _may_batch_on_follower(self, session: Session) -> bool:
         # The forwarder keeps a call behind its session's batches, but nothing keeps a batch behind forwarded calls.
-        return not session.away and session.kind == "normal" and self.sends_batches()
+        return not session.forwarded_calls and session.kind == "normal" and self.sends_batches()
 
     def _asks_for_uses(self, call: Call) -> bool:
         """Return whether a call may ask how a key is used, which only the leader knows for all nodes."""

@@ -78,7 +78,7 @@ class Runner:
         self.long_entries = LongEntries(machine, self.scheduler)
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
-        self.groups = CommandBatchRunner(
+        self.command_batches = CommandBatchRunner(
             machine, stats, self._read_time_ms, self.meter, self._long_replies, self.long_entries, self.deliver
         )
         """Runs the command batches of the compiled front end."""
@@ -165,7 +165,7 @@ class Runner:
         for call in batch.calls if batch.done is None else ():
             # Anything but a Call is a CommandBatch, which writes its replies to the connections itself.
             if type(call) is not Call:
-                for held in self.groups.read(call):  # type: ignore[arg-type]
+                for held in self.command_batches.read(call):  # type: ignore[arg-type]
                     self._release(held)
                 continue
             session = call.session
@@ -234,7 +234,7 @@ class Runner:
             # A CommandBatch runs here, in its place among the calls, and writes its replies itself.
             if type(call) is not Call:
                 self.running = None
-                released += self.groups.apply(call)  # type: ignore[arg-type]
+                released += self.command_batches.apply(call)  # type: ignore[arg-type]
                 continue
             replies = self._run(call) if batch.done is None else batch.done[position]
             session = call.session

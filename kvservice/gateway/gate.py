@@ -52,7 +52,7 @@ class Gate:
         """The simulator sets its own, because no run may depend on a real clock."""
         self._is_poll_due = False
         self._started_ns = 0
-        groups, machine = replica.runner.groups, replica.machine
+        groups, machine = replica.runner.command_batches, replica.machine
         groups.read_again = self._read_again
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
         names = [spec.name.upper().encode() for spec in groups.specs]
@@ -145,14 +145,14 @@ class Gate:
         stats.net_output_bytes += bytes_written
         if counts:
             spent_ns = perf_counter_ns() - self._started_ns
-            self._replica.runner.groups.count(counts, spent_ns, spent_ns // 1000)
+            self._replica.runner.command_batches.count(counts, spent_ns, spent_ns // 1000)
 
     def _prefixes_of(self, session: Session) -> list[Prefixes] | None:
         """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""
         if session.forbids is None:
             return None
         user = self._connections.this_node.rights.find(session.user)
-        specs = self._replica.runner.groups.specs
+        specs = self._replica.runner.command_batches.specs
         if user is None:
             return [NO_KEY] * len(specs)
         if user not in self._prefixes:

@@ -280,7 +280,7 @@ class ChangeFeedService:
         for _ in range(POLLS_MAX):
             if start <= self._now:
                 return
-            if self._machine.once.knows(name):
+            if self._machine.request_ids.knows(name):
                 raise NotReached(f"the log has {self._machine.index} entries, and none of number {start[0]}")
             await sleep(POLL_SECONDS)
         raise Loading("this node is far behind the leader")

@@ -137,7 +137,7 @@ class Session:
 
         Only ``add_pending`` and ``remove_pending`` change it.
         """
-        self.away = 0
+        self.forwarded_calls = 0
         """How many of those are being forwarded (dispatch/forwarding)."""
         self.lane = NO_LANE
         """The queue in which the pending submissions wait (dispatch/router). Meaningless if there are none."""

@@ -99,12 +99,12 @@ class StateDigests:
     def __init__(
         self,
         databases: Sequence[Database],
-        once: RequestIdTable,
+        request_ids: RequestIdTable,
         tables: StateTables,
         find: Callable[[bytes], CommandSpec | None],
     ) -> None:
         self._databases = databases
-        self._once = once
+        self._request_ids = request_ids
         self._tables = tables
         self._find = find
         self.is_known = True
@@ -173,7 +173,7 @@ class StateDigests:
                 reading.take_named(db, key)
             # Keys with a TTL are not counted: nodes differ in how many expired keys they have removed.
             kept = sum([(db.key_count - db.expiry_count) * (FACTOR + 2 * db.index) for db in self._databases])
-            beside = self._once.digest + self._tables.digest
+            beside = self._request_ids.digest + self._tables.digest
             found = _CHECKPOINT(reading.total & MASK, self._rotation, kept & MASK, beside & MASK)
             self._high = _extend(self._high, found)
             self._low = crc32(found, self._low)

@@ -157,7 +157,7 @@ class Draft:
     def _reset(self) -> None:
         self.journal = Journal(self._machine.databases)
         self._tables.drop_copies()
-        self.context.once = _DraftRequestIds(self._machine.once)
+        self.context.request_ids = _DraftRequestIds(self._machine.request_ids)
         self.writes: list[Args] = []
         """As the log will store them, with a SELECT wherever the database changes."""
         self.size_bytes = 0

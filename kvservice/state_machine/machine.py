@@ -60,7 +60,7 @@ class Machine:
         self.context.call = self._call_nested
         self.context.delegate = partial(self.delegate, self.context)
         self.context.call_all = self._call_all
-        self.once = self.context.once
+        self.request_ids = self.context.request_ids
         self.replies = self.context.replies
         self.tables = self.context.tables
         self.shards = self.tables.of(ShardTable)
@@ -68,7 +68,7 @@ class Machine:
         self._versions = self.tables.of(VersionTable)
         self.notifications = Notifications(self.context)
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
-        self.digests = StateDigests(self.databases, self.once, self.tables, table.find_any)
+        self.digests = StateDigests(self.databases, self.request_ids, self.tables, table.find_any)
         self.failures: list[tuple[CommandSpec, RedanError]] = []
         """Failed commands that are not counted in the statistics yet; whoever counts them clears the list."""
         self.ready_keys = ReadyKeys(self.context, table, self.digests, self.failures)
@@ -203,13 +203,15 @@ class Machine:
     def begin_walk(self) -> SnapshotWalk:
         """Begin a snapshot of the state as it is now; set ``snapshot`` to None when it has ended."""
         tables = self.tables
-        walk = SnapshotWalk(self.databases, self.once.answers(), self.digests.state(), tables.records(), tables.level)
+        walk = SnapshotWalk(
+            self.databases, self.request_ids.answers(), self.digests.state(), tables.records(), tables.level
+        )
         self.snapshot = walk
         return walk
 
     def loader(self) -> SnapshotLoader:
         """Return a loader that reads a snapshot into this machine, which must be empty. Call ``stand_at`` after it."""
-        return SnapshotLoader(self.databases, self.once, self.tables)
+        return SnapshotLoader(self.databases, self.request_ids, self.tables)
 
     def stand_at(self, index: int, term: int, stamp_ms: int, chain: ChainState | None) -> None:
         """Resume at the log position of a loaded snapshot; ``chain`` is the digest state stored in the snapshot."""
@@ -236,7 +238,7 @@ class Machine:
             ours.clear()
             ours.swap(theirs)
             ours.access = access
-        self.once.take(fresh.once)
+        self.request_ids.take(fresh.request_ids)
         self._go_on_from(fresh.tables, fresh.index, fresh.term, fresh.clock.stamp_ms, fresh.digests.state())
         self.configuration = fresh.configuration
         self.on_replaced()
@@ -245,7 +247,11 @@ class Machine:
         """Return whether both machines are at the same entry with the same digests. Keys are not compared."""
         ours, theirs = self.digests.state(), other.digests.state()
         has_same_keys = self.index == other.index and ours == theirs
-        return has_same_keys and self.once.digest == other.once.digest and self.tables.digest == other.tables.digest
+        return (
+            has_same_keys
+            and self.request_ids.digest == other.request_ids.digest
+            and self.tables.digest == other.tables.digest
+        )
 
     def has_same_slot(self, other: Machine, slot: int) -> bool:
         """Return whether the live keys of a slot have the same values, encodings and expiry times in both machines."""

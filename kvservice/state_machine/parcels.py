@@ -76,7 +76,7 @@ def pack(
 
 def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
     """Remove what ``pack`` has packed."""
-    context.once.remove_slots(slots)
+    context.request_ids.remove_slots(slots)
     for db, slot, keys in paced(live):
         for key in each(keys):
             db.remove(slot, key)
@@ -92,9 +92,9 @@ def _frames(
         yield from (("library", record) for record in tables.of(Libraries).records())
     yield from (("script", record) for record in scripts)
     if is_first:
-        unplaced = [answer for answer in context.once.answers() if answer.slot == NO_SLOT]
+        unplaced = [answer for answer in context.request_ids.answers() if answer.slot == NO_SLOT]
         yield from (("unplaced", some) for some in pieces(unplaced))
-    yield from (("answers", some) for some in pieces(context.once.answers_of(slots)))
+    yield from (("answers", some) for some in pieces(context.request_ids.answers_of(slots)))
     for db, slot, keys in live:
         yield from _frames_of_slot(db, slot, keys, tables.level)
 
@@ -158,14 +158,14 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
     is_new = is_first and not has_slots
     if is_new:
         tables.of(Libraries).clear()
-    loader = SnapshotLoader(context.databases, context.once, tables)
+    loader = SnapshotLoader(context.databases, context.request_ids, tables)
     for kind, *fields in frames:
         if kind == "keys":
             loader.load_parts([cast("Part", fields)])
         elif kind == "answers" or (kind == "unplaced" and is_new):
             for answer in map(Answer._make, fields[0]):
-                if not context.once.knows(answer.request_id):
-                    context.once.load(answer)
+                if not context.request_ids.knows(answer.request_id):
+                    context.request_ids.load(answer)
         elif kind == "script":
             tables.of(Scripts).load(fields[0])
         elif kind == "library" and is_new:

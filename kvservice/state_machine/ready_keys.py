@@ -47,7 +47,7 @@ class ReadyKeys:
     def begin_entry(self, stamp_ms: int) -> None:
         """Unblock the clients whose timeout has passed."""
         if self.waits.due_ms <= stamp_ms:
-            self.waits.time_out(stamp_ms, self._context.once, self._context.tables.of(ShardTable).slot_for)
+            self.waits.time_out(stamp_ms, self._context.request_ids, self._context.tables.of(ShardTable).slot_for)
 
     def end_entry(self) -> None:
         """Serve the keys that scripts made ready, and unblock with an error the clients whose stream is gone."""

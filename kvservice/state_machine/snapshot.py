@@ -234,9 +234,9 @@ class SnapshotWalk:
 class SnapshotLoader:
     """Loads the chunks of a snapshot, in order, into empty databases and tables."""
 
-    def __init__(self, databases: Sequence[Database], once: RequestIdTable, tables: StateTables) -> None:
+    def __init__(self, databases: Sequence[Database], request_ids: RequestIdTable, tables: StateTables) -> None:
         self._databases = databases
-        self._once = once
+        self._request_ids = request_ids
         self._tables = tables
         self.is_finished = False
         """Whether the last chunk was loaded."""
@@ -267,9 +267,9 @@ class SnapshotLoader:
             raise SnapshotDataDamaged(f"not a chunk of a snapshot: {error}") from None
         self.load_parts(parts)
         for answer in answers:
-            if self._once.knows(answer.request_id):
+            if self._request_ids.knows(answer.request_id):
                 raise SnapshotDataDamaged("a request is answered twice")
-            self._once.load(answer)
+            self._request_ids.load(answer)
         for code, record in records:
             if code not in CLASSES_BY_CODE:
                 raise SnapshotDataTooNew(f"holds a table with the code {code}, which this version does not know")

@@ -138,10 +138,10 @@ class Generator:
     """The steps of one conversation."""
 
     def __init__(self, seed: int) -> None:
-        self._random = chance = random.Random(seed)
-        topics = chance.sample(sorted(TOPICS), chance.randint(2, 5)) + ["tracking"] * (seed % 2)
+        self._random = rng = random.Random(seed)
+        topics = rng.sample(sorted(TOPICS), rng.randint(2, 5)) + ["tracking"] * (seed % 2)
         self._topics = [topic for topic in topics if TOPICS[topic]]
-        self.opening = [Step(name, [["HELLO", chance.choice("233")]]) for name in CLIENTS]
+        self.opening = [Step(name, [["HELLO", rng.choice("233")]]) for name in CLIENTS]
         """The first steps, which give the topics something to work on."""
         if "messages" in topics:
             self.opening.append(Step("a", [["CONFIG", "SET", "notify-keyspace-events", "KEA"]]))
@@ -156,24 +156,24 @@ class Generator:
 
     def next_step(self, clients: ClientList) -> Step:
         """Return a step that fits the state of the clients."""
-        chance = self._random
+        rng = self._random
         flags = {name: clients.get(name, {}).get("flags", "") for name in CLIENTS}
         ready = [name for name in CLIENTS if "b" not in flags[name]]
         is_limited = [("O" in flags[name] or ("P" in flags[name] and clients[name]["resp"] == "2")) for name in ready]
-        [name] = chance.choices(ready, [0.3 if is_so else 1 for is_so in is_limited])
+        [name] = rng.choices(ready, [0.3 if is_so else 1 for is_so in is_limited])
         if "O" in flags[name]:
             return Step(name, [self._command(OF_A_MONITOR)])
-        if "x" in flags[name] and chance.random() < 0.3:
+        if "x" in flags[name] and rng.random() < 0.3:
             return Step(name, [["EXEC"]])
-        if chance.random() < EXPIRY_SHARE:
-            key = chance.choice(WORDS["string"] + WORDS["list"])
+        if rng.random() < EXPIRY_SHARE:
+            key = rng.choice(WORDS["string"] + WORDS["list"])
             return Step(name, [self._command(["PING", f"GET {key}", f"TYPE {key}", f"INCR {key}", f"DEL {key}"])], key)
-        count = chance.randint(2, 4) if chance.random() < PIPELINED_SHARE else 1
-        is_wrapped = count > 1 and "transactions" in self._topics and chance.random() < 0.4
+        count = rng.randint(2, 4) if rng.random() < PIPELINED_SHARE else 1
+        is_wrapped = count > 1 and "transactions" in self._topics and rng.random() < 0.4
         commands = [["MULTI"]] * is_wrapped
         blocked_users = {client["user"] for client in clients.values() if "b" in client["flags"]}
         while len(commands) < count + is_wrapped:
-            command = self._command(chance.choice([READS, WRITES, *[TOPICS[chance.choice(self._topics)]] * 2]))
+            command = self._command(rng.choice([READS, WRITES, *[TOPICS[rng.choice(self._topics)]] * 2]))
             line = " ".join(command)
             # The first client never blocks, so the conversation can go on. Nothing is pipelined behind a blocked one.
             may_wait = name != CLIENTS[0] and len(commands) == count - 1 and not is_wrapped

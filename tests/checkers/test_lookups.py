@@ -27,14 +27,14 @@ def redis():
 
 @pytest.mark.parametrize("name", sorted(ARGUMENTS.keys() - LEFT_OUT))
 def test_a_command_that_succeeds_counts_the_same_lookups(redis, name):
-    chance, ours = Random(name), InProcess()
+    rng, ours = Random(name), InProcess()
     [kind] = KINDS.get(name, ("strings",))
     for _ in range(5):
-        setup = [[b"SELECT", b"0"], [b"FLUSHALL"], *map(list, chance.sample(stores(kind), 6))]
+        setup = [[b"SELECT", b"0"], [b"FLUSHALL"], *map(list, rng.sample(stores(kind), 6))]
         redis.send(setup)
         ours.send(setup)
         for _ in range(6):
-            call = [*call_of(name, chance)]
+            call = [*call_of(name, rng)]
             _, reply, info = redis.send([[b"CONFIG", b"RESETSTAT"], call, [b"INFO", b"stats"]])
             ours.context.hits = ours.context.misses = 0
             if any(each.startswith(b"-") for each in (reply, *ours.send([call]))):

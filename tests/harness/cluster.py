@@ -77,7 +77,7 @@ class Member:
             configuration_indexes=[entry.index for entry in end.configurations],
         )
         members = snapshot.configuration if snapshot else self.initial
-        raft = Raft(name, self.settings, end.hard_state, members, log, cluster.chance.randrange)
+        raft = Raft(name, self.settings, end.hard_state, members, log, cluster.rng.randrange)
         self.machine = KeyValues(self, snapshot)
         self.node = (LeasedNode if self.settings.read_lease else Node)(
             raft,
@@ -205,7 +205,7 @@ class Cluster:
     def __init__(
         self, voters: int = 3, *, seed: int = 0, settings: Settings | None = None, kept_bytes: int = 64 * 1024
     ) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.settings = settings or Settings()
         self.kept_bytes = kept_bytes
         self.wal_options = WalOptions(segment_bytes=64 * 1024)

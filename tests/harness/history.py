@@ -310,16 +310,16 @@ class Caller(threading.Thread):
             self.leave()
 
     def _call(self) -> None:
-        chance = self._random.random()
+        rng = self._random.random()
         if self._connected() is None:
             return
         if self.is_reader:
             writer = self._random.choice(self._load.writers)
             self.read_journal(writer, writer.journal.current)
-        elif chance < 0.1:
+        elif rng < 0.1:
             writer = self._random.choice(self._load.writers)
             self.read_journal(writer, self._random.choice(list(writer.journal.keys)))
-        elif chance < 0.25:
+        elif rng < 0.25:
             self._append()
         else:
             with self._load.ledger.lock:

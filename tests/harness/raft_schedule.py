@@ -57,7 +57,7 @@ class Schedule:
     def __init__(
         self, seed: int, voters: int, *, settings: Settings = SETTINGS, changes: bool = False, losses: bool = False
     ) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.settings = settings
         self.with_changes = changes
         self.with_losses = losses
@@ -137,7 +137,7 @@ class Schedule:
 
     def run(self, steps: int) -> None:
         """Run ``steps`` random events."""
-        pick = self.chance.choice
+        pick = self.rng.choice
         actions: list[tuple[int, Callable[[], None]]] = [
             (400, self.deliver_one),
             (pick((100, 400)), self.tick_one),
@@ -162,7 +162,7 @@ class Schedule:
         if self.with_losses:
             actions.append((3, self.lose_one))
         weights = [weight for weight, _ in actions]
-        chosen = self.chance.choices([action for _, action in actions], weights, k=steps)
+        chosen = self.rng.choices([action for _, action in actions], weights, k=steps)
         for number, action in enumerate(chosen):
             action()
             self.check()
@@ -172,7 +172,7 @@ class Schedule:
     def deliver_one(self) -> None:
         """Deliver a random message whose link is not cut, often the oldest."""
         if self.letters:
-            position = 0 if self.chance.random() < 0.6 else self.chance.randrange(len(self.letters))
+            position = 0 if self.rng.random() < 0.6 else self.rng.randrange(len(self.letters))
             letter = self.letters.pop(position)
             if (letter.sender in self.cut) is (letter.receiver in self.cut):
                 self.deliver(letter)
@@ -181,18 +181,18 @@ class Schedule:
 
     def campaign_one(self) -> None:
         """Let a member campaign long before its election timeout."""
-        for member in self.chance.sample(self.up(), k=min(1, len(self.up()))):
+        for member in self.rng.sample(self.up(), k=min(1, len(self.up()))):
             member.raft.campaign()
             member.advance()
 
     def cut_one(self) -> None:
         """Partition one or two members, often the leader, from the others; messages in flight are delayed or lost."""
         leading = [member.name for member in self.leading()]
-        count = 2 if len(self.members) > 3 and self.chance.random() < 0.5 else 1
-        self.cut = set(self.chance.sample(sorted(self.members), k=count))
-        if leading and self.chance.random() < 0.7:
-            self.cut.add(self.chance.choice(leading))
-        if self.chance.random() < 0.5:
+        count = 2 if len(self.members) > 3 and self.rng.random() < 0.5 else 1
+        self.cut = set(self.rng.sample(sorted(self.members), k=count))
+        if leading and self.rng.random() < 0.7:
+            self.cut.add(self.rng.choice(leading))
+        if self.rng.random() < 0.5:
             for letter in self.letters[:-5]:
                 self.drop(letter)
 
@@ -213,7 +213,7 @@ class Schedule:
 
     def tick_one(self) -> None:
         """Let time pass for a member."""
-        for member in self.chance.sample(self.up(), k=min(1, len(self.up()))):
+        for member in self.rng.sample(self.up(), k=min(1, len(self.up()))):
             member.raft.tick()
             member.advance()
 
@@ -221,8 +221,8 @@ class Schedule:
         """Complete one or several writes of a disk."""
         busy = [member for member in self.up() if member.writes]
         if busy:
-            member = self.chance.choice(busy)
-            member.finish_some_writes(self.chance.randint(1, len(member.writes)))
+            member = self.rng.choice(busy)
+            member.finish_some_writes(self.rng.randint(1, len(member.writes)))
             member.advance()
 
     def leading(self) -> list[Member]:
@@ -234,10 +234,10 @@ class Schedule:
         for member in self.leading():
             self.proposed += 1
             try:
-                member.raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % self.proposed * self.chance.randint(1, 5))
+                member.raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % self.proposed * self.rng.randint(1, 5))
             except (NotLeading, Overloaded):
                 continue
-            if self.chance.random() < 0.8:
+            if self.rng.random() < 0.8:
                 member.advance()
 
     def read_one(self) -> None:
@@ -246,7 +246,7 @@ class Schedule:
             self.reads += 1
             member.read_floors[self.reads] = max(other.raft.log.committed for other in self.members.values())
             member.raft.read_index(self.reads)
-            if self.chance.random() < 0.8:
+            if self.rng.random() < 0.8:
                 member.advance()
 
     def fetch_one(self) -> None:
@@ -259,7 +259,7 @@ class Schedule:
     def drop_one(self) -> None:
         """Lose a message."""
         if self.letters:
-            self.drop(self.chance.choice(self.letters))
+            self.drop(self.rng.choice(self.letters))
 
     def drop(self, letter: Letter) -> None:
         """Drop ``letter``; if it is a snapshot, report the failure to the sender."""
@@ -272,21 +272,21 @@ class Schedule:
     def repeat_one(self) -> None:
         """Duplicate a message."""
         if self.letters and len(self.letters) < 200:
-            self.letters.append(self.chance.choice(self.letters))
+            self.letters.append(self.rng.choice(self.letters))
 
     def compact_one(self) -> None:
         """Let a member write a snapshot."""
-        for member in self.chance.sample(self.up(), k=min(1, len(self.up()))):
+        for member in self.rng.sample(self.up(), k=min(1, len(self.up()))):
             member.compact()
 
     def crash_one(self) -> None:
         """Kill a member, often a leader; some of its peers notice."""
         candidates = self.leading() or self.up()
         if candidates and len(self.up()) > len(self.members) // 2:
-            member = self.chance.choice(candidates)
+            member = self.rng.choice(candidates)
             member.crash()
             for peer in self.up():
-                if self.chance.random() < 0.7:
+                if self.rng.random() < 0.7:
                     peer.raft.peer_unreachable(member.name)
                     peer.advance()
 
@@ -294,16 +294,16 @@ class Schedule:
         """Start a member that was killed."""
         down = [member for member in self.members.values() if not member.is_up]
         if down:
-            member = self.chance.choice(down)
+            member = self.rng.choice(down)
             member.start()
             member.advance()
 
     def reset_one(self) -> None:
         """Reset a connection, or forget a leader for no reason."""
         if len(self.up()) >= 2:
-            one, other = self.chance.sample(self.up(), k=2)
+            one, other = self.rng.sample(self.up(), k=2)
             one.raft.peer_unreachable(other.name)
-            if self.chance.random() < 0.3:
+            if self.rng.random() < 0.3:
                 one.raft.forget_leader()
             one.advance()
 
@@ -312,15 +312,15 @@ class Schedule:
         for member in self.leading():
             others = [name for name in member.raft.configuration.voters if name != member.name]
             if others:
-                member.raft.transfer(self.chance.choice(others))
+                member.raft.transfer(self.rng.choice(others))
                 member.advance()
 
     def change_one(self) -> None:
         """Propose a change of members: one step, or several at once."""
         for member in self.leading():
             changes = [
-                Change(self.chance.choice([*ChangeKind][:4]), self.chance.choice(NAMES), "x:1")
-                for _ in range(self.chance.randint(1, 3))
+                Change(self.rng.choice([*ChangeKind][:4]), self.rng.choice(NAMES), "x:1")
+                for _ in range(self.rng.randint(1, 3))
             ]
             try:
                 member.raft.propose_change(changes, STAMP_MS)
@@ -331,8 +331,8 @@ class Schedule:
     def lose_one(self) -> None:
         """Replace the disk of a member, as long as fewer than a majority have lost theirs."""
         in_quarantine = [member for member in self.members.values() if member.disk.hard_state.quarantined]
-        if len(in_quarantine) < (len(self.founding.voters) - 1) // 2 and self.chance.random() < 0.4:
-            member = self.chance.choice([*self.members.values()])
+        if len(in_quarantine) < (len(self.founding.voters) - 1) // 2 and self.rng.random() < 0.4:
+            member = self.rng.choice([*self.members.values()])
             member.disk = Disk(self.founding, quarantined=True)
             member.start()
             member.advance()

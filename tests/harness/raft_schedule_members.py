@@ -146,14 +146,14 @@ class Member:
         self.fetches: list[Fetch] = []
         self.read_floors: dict[int, int] = {}
         log = self.disk.recover()
-        chance = self.schedule.chance
+        rng = self.schedule.rng
         self.raft = Raft(
             self.name,
             self.schedule.settings,
             self.disk.hard_state,
             self.disk.image.configuration,
             log,
-            chance.randrange,
+            rng.randrange,
         )
         self.raft.stamp_ms = STAMP_MS
         self.apply()
@@ -233,11 +233,11 @@ class Member:
     def answer_fetch(self) -> None:
         """Read entries from the disk for a peer: all, some, or none if they are gone."""
         fetch = self.fetches.pop(0)
-        chance = self.schedule.chance
+        rng = self.schedule.rng
         disk = self.disk
         entries: list[Entry] = []
         if fetch.from_index >= disk.first_index:
-            entries = disk.between(fetch.from_index, fetch.to_index)[: chance.randint(1, 4)]
+            entries = disk.between(fetch.from_index, fetch.to_index)[: rng.randint(1, 4)]
         self.raft.fetched(fetch.peer, fetch.from_index, entries)
 
     def compact(self) -> None:
@@ -248,6 +248,6 @@ class Member:
             return
         assert term is not None
         image = Image(log.applied, term, self.raft.configuration)
-        up_to = self.schedule.chance.randint(self.disk.first_index - 1, log.applied)
+        up_to = self.schedule.rng.randint(self.disk.first_index - 1, log.applied)
         self.disk.compact(image, up_to)
         log.compact(up_to)

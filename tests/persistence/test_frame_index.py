@@ -60,15 +60,15 @@ def test_a_log_of_an_earlier_run_learns_its_places_by_being_read_once() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_replaced_tails_are_never_missed(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     wal, _ = open_log(FaultyDisk(), LARGE)
     model: list[WalRecord] = []
     for number in range(120):
-        start = chance.randint(max(1, len(model) - 30), len(model) + 1) if chance.random() < 0.1 else len(model) + 1
+        start = rng.randint(max(1, len(model) - 30), len(model) + 1) if rng.random() < 0.1 else len(model) + 1
         record = WalRecord(KIND_ENTRY, start, b"%d " % number * 10_000)
         model[start - 1 :] = [record]
         write(wal, record)
-        from_index = chance.randint(1, len(model))
+        from_index = rng.randint(1, len(model))
         assert live_from(wal, from_index) == model[from_index - 1 :]
 
 

@@ -61,7 +61,7 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
         machine.begin_entry(index, 1, *log[-1][1:])
         machine.replay(log[-1][2])
         machine.end_entry()
-        digests.append(f"{machine.digests.value} {machine.tables.digest} {machine.once.digest}")
+        digests.append(f"{machine.digests.value} {machine.tables.digest} {machine.request_ids.digest}")
         commands = [command for command in entries.entry() if is_known_at(level, command)]
     for entry, ours, theirs in zip(log, digests, printed_by(commit, REPLAY, log), strict=True):
         assert ours == theirs, entry
@@ -70,10 +70,10 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
 @pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
 def test_the_new_options_of_older_commands_give_the_replies_and_digests_of_the_release(commit, level):
     """A node of the release logs any option, and the reply to a call with a request id is part of the state."""
-    chance, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
+    rng, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for name in NEWER:
-        for call in chance.sample(whole_pool_of(name)[-POOL_SIZE:], CALLS) if name in ARGUMENTS else ():
-            log += [chance.choice(stores_for(name)), call]
+        for call in rng.sample(whole_pool_of(name)[-POOL_SIZE:], CALLS) if name in ARGUMENTS else ():
+            log += [rng.choice(stores_for(name)), call]
     log = [call for call in log if call is log[0] or (is_whole(call) and is_known_at(level, call))]
     called, replayed = Machine(TABLE, 16, Random), Machine(TABLE, 16, Random)
     for index, (call, theirs) in enumerate(zip(log, printed_by(commit, CALL, (START_MS, log)), strict=True), 1):

@@ -291,17 +291,17 @@ def test_any_order_of_crashes_keeps_what_was_acknowledged() -> None:
         acknowledged: dict[str, str] = {}
         for number in range(25):
             cluster.await_leader()
-            key, value = f"k{cluster.chance.randrange(5)}", str(number)
+            key, value = f"k{cluster.rng.randrange(5)}", str(number)
             write = cluster.write(f"{key}={value}")
-            if cluster.chance.random() < 0.7:
+            if cluster.rng.random() < 0.7:
                 cluster.settle()
             if write.outcome == "done":
                 acknowledged[key] = value
-            name = cluster.chance.choice(["n1", "n2", "n3"])
-            if cluster.chance.random() < 0.3 and write.outcome == "done":
-                (cluster.cut_power if cluster.chance.random() < 0.5 else cluster.kill)(name)
-                if cluster.chance.random() < 0.5:
-                    cluster.tick(cluster.chance.randrange(30))
+            name = cluster.rng.choice(["n1", "n2", "n3"])
+            if cluster.rng.random() < 0.3 and write.outcome == "done":
+                (cluster.cut_power if cluster.rng.random() < 0.5 else cluster.kill)(name)
+                if cluster.rng.random() < 0.5:
+                    cluster.tick(cluster.rng.randrange(30))
                 cluster.restart(name)
             elif write.outcome != "done":
                 cluster.until(lambda write=write: write.outcome != "waiting")  # type: ignore[misc]

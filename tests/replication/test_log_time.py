@@ -104,13 +104,13 @@ def test_asking_for_the_time_is_no_stamp() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_stamps_never_decrease_and_never_stand_still_whatever_the_clock_does(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     clocks = Clocks()
     last_ms = clocks.stamp()
     for _ in range(2_000):
-        if chance.random() < 0.05:
-            clocks.error_ms = chance.choice((0, chance.randrange(-HOUR_MS, HOUR_MS), chance.randrange(-500, 500)))
-        passed_ms = chance.choice((0, 1, 3, 40, 700, 20_000))
+        if rng.random() < 0.05:
+            clocks.error_ms = rng.choice((0, rng.randrange(-HOUR_MS, HOUR_MS), rng.randrange(-500, 500)))
+        passed_ms = rng.choice((0, 1, 3, 40, 700, 20_000))
         clocks.steady_ms += passed_ms
         stamp_ms = clocks.stamp()
         assert stamp_ms - last_ms >= passed_ms * 99 // 100 - 2

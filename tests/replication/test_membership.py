@@ -34,15 +34,15 @@ WITH_LEARNER = THREE._replace(learners=("n4",), addresses={**THREE.addresses, "n
 JOINT = enter_joint(WITH_LEARNER, [Change(PROMOTE, "n4"), Change(DEMOTE, "n1")])
 
 
-def random_changes(chance: random.Random, configuration: Configuration) -> list[Change]:
+def random_changes(rng: random.Random, configuration: Configuration) -> list[Change]:
     """Return a list of changes each of which the single-step path accepts after those before it."""
     changes: list[Change] = []
-    wanted = chance.randint(1, 6)
+    wanted = rng.randint(1, 6)
     for _ in range(200):
         if len(changes) == wanted:
             break
-        name = f"n{chance.randint(1, 7)}"
-        change = Change(chance.choice(list(ChangeKind)), name, f"{name}:{chance.randint(1, 9)}")
+        name = f"n{rng.randint(1, 7)}"
+        change = Change(rng.choice(list(ChangeKind)), name, f"{name}:{rng.randint(1, 9)}")
         try:
             configuration = simple(configuration, [change])
         except ChangeRefused:
@@ -53,11 +53,11 @@ def random_changes(chance: random.Random, configuration: Configuration) -> list[
 
 
 def test_single_steps_and_a_joint_change_end_in_the_same_configuration() -> None:
-    chance = random.Random(4)
+    rng = random.Random(4)
     for _ in range(1_000):
-        voters = tuple(f"n{number}" for number in range(1, chance.randint(1, 5) + 1))
+        voters = tuple(f"n{number}" for number in range(1, rng.randint(1, 5) + 1))
         start = Configuration(voters, addresses={name: f"{name}:0" for name in voters})
-        changes = random_changes(chance, start)
+        changes = random_changes(rng, start)
         stepwise = start
         for change in changes:
             stepwise = simple(stepwise, [change])
@@ -68,12 +68,10 @@ def test_single_steps_and_a_joint_change_end_in_the_same_configuration() -> None
 
 
 def test_a_list_that_one_path_refuses_is_refused_by_the_other_for_the_same_reason() -> None:
-    chance = random.Random(5)
+    rng = random.Random(5)
     refusals = set()
     for _ in range(3_000):
-        changes = [
-            Change(chance.choice(list(ChangeKind)), f"n{chance.randint(1, 5)}") for _ in range(chance.randint(1, 4))
-        ]
+        changes = [Change(rng.choice(list(ChangeKind)), f"n{rng.randint(1, 5)}") for _ in range(rng.randint(1, 4))]
         stepwise: Configuration | tuple[Refusal, str] = WITH_LEARNER
         try:
             for change in changes:
@@ -98,13 +96,13 @@ def test_a_list_that_one_path_refuses_is_refused_by_the_other_for_the_same_reaso
 
 
 def test_majorities_before_and_after_a_single_step_share_a_voter() -> None:
-    chance = random.Random(6)
+    rng = random.Random(6)
     for _ in range(1_000):
-        voters = tuple(f"n{number}" for number in range(1, chance.randint(1, 6) + 1))
+        voters = tuple(f"n{number}" for number in range(1, rng.randint(1, 6) + 1))
         before = Configuration(voters, learners=("n7",))
-        after = simple(before, random_changes(chance, before)[:1])
-        one = {name for name in before.voters if chance.random() < 0.6}
-        other = {name for name in after.voters if chance.random() < 0.6}
+        after = simple(before, random_changes(rng, before)[:1])
+        one = {name for name in before.voters if rng.random() < 0.6}
+        other = {name for name in after.voters if rng.random() < 0.6}
         if is_granted(before.voters, one) and is_granted(after.voters, other):
             assert one & other
 

@@ -80,19 +80,19 @@ def test_a_report_of_nothing_changes_nothing() -> None:
 
 def test_each_entry_is_applied_once_and_in_order_however_reports_come() -> None:
     for seed in range(200):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         bench = Bench()
         bench.elect()
         expected: list[tuple[int, str]] = []
         newest = 0
         for _ in range(30):
-            if chance.random() < 0.6:
+            if rng.random() < 0.6:
                 payload = b"%d" % len(expected)
                 expected.append((bench.propose(payload), payload.decode()))
             elif bench.log.appended:
-                newest = max(newest, chance.choice(bench.log.appended)[2])
+                newest = max(newest, rng.choice(bench.log.appended)[2])
                 # Reports may be repeated, skip others, or come late.
-                bench.node.durable(chance.choice([newest, newest, 1]))
+                bench.node.durable(rng.choice([newest, newest, 1]))
             found = [(entry.index, batch) for entry, batch in bench.machine.applied]
             assert found == expected[: len(found)], seed
             durable = [

@@ -191,23 +191,23 @@ def test_the_view_of_a_peer_is_shown_in_words() -> None:
 
 
 def test_match_stays_below_next_and_never_falls_whatever_comes_in_whatever_order() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(300):
-        progress = Progress(chance.randint(1, 20), chance.randint(1, 4), chance.randint(1, 60))
+        progress = Progress(rng.randint(1, 20), rng.randint(1, 4), rng.randint(1, 60))
         for _ in range(60):
             before = progress.match
-            step = chance.randrange(8)
+            step = rng.randrange(8)
             if step < 3 and not progress.is_paused:
-                count = 0 if progress.is_window_full else chance.randint(0, 3)
+                count = 0 if progress.is_window_full else rng.randint(0, 3)
                 progress.sent(progress.next - 1 + count, count * BYTES)
             elif step == 3:
-                progress.acknowledged(chance.randint(0, progress.next - 1))
-            elif step == 4 and progress.refused(chance.randint(0, 30), chance.randint(0, 30)):
+                progress.acknowledged(rng.randint(0, progress.next - 1))
+            elif step == 4 and progress.refused(rng.randint(0, 30), rng.randint(0, 30)):
                 progress.become_probe()
             elif step == 5:
-                chance.choice((progress.become_probe, progress.become_replicate))()
-            elif step == 6 and chance.random() < 0.3:
-                progress.become_snapshot(progress.match + chance.randint(1, 9))
+                rng.choice((progress.become_probe, progress.become_replicate))()
+            elif step == 6 and rng.random() < 0.3:
+                progress.become_snapshot(progress.match + rng.randint(1, 9))
             else:
                 progress.resume()
             assert before <= progress.match < progress.next

@@ -38,9 +38,9 @@ def every_group(values: Sequence[T]) -> Iterator[tuple[list[str], list[str], dic
             yield voters, outgoing, {name: value for name, (_, _, value) in named if value is not None}
 
 
-def chosen(chance: random.Random, count_min: int) -> list[str]:
+def chosen(rng: random.Random, count_min: int) -> list[str]:
     """Return random voters in random order."""
-    return chance.sample(NAMES, chance.randint(count_min, len(NAMES)))
+    return rng.sample(NAMES, rng.randint(count_min, len(NAMES)))
 
 
 def counted_committed_index(voters: list[str], match: dict[str, int]) -> int:
@@ -86,26 +86,26 @@ def test_an_election_is_judged_as_its_best_and_worst_end_say() -> None:
 
 
 def test_the_committed_index_is_what_some_majority_holds_whole() -> None:
-    chance = random.Random(9)
+    rng = random.Random(9)
     for _ in range(SUBSET_ROUNDS):
-        voters = chosen(chance, 1)
-        match = {name: chance.randint(0, 6) for name in chosen(chance, 0)}
+        voters = chosen(rng, 1)
+        match = {name: rng.randint(0, 6) for name in chosen(rng, 0)}
         expected = max(min(match.get(voter, 0) for voter in majority) for majority in majorities(voters))
         assert committed_index(voters, match) == expected, (voters, match)
 
 
 def test_an_election_is_won_when_some_majority_granted_it() -> None:
-    chance = random.Random(10)
+    rng = random.Random(10)
     for _ in range(SUBSET_ROUNDS):
-        voters, granted = chosen(chance, 1), set(chosen(chance, 0))
+        voters, granted = chosen(rng, 1), set(chosen(rng, 0))
         assert is_granted(voters, granted) is any(some <= granted for some in majorities(voters)), (voters, granted)
 
 
 def test_two_joint_decisions_always_share_a_voter_of_both_sets() -> None:
-    chance = random.Random(11)
+    rng = random.Random(11)
     for _ in range(SUBSET_ROUNDS):
-        voters, outgoing = chosen(chance, 1), chosen(chance, 1)
-        first, second = set(chosen(chance, 1)), set(chosen(chance, 1))
+        voters, outgoing = chosen(rng, 1), chosen(rng, 1)
+        first, second = set(chosen(rng, 1)), set(chosen(rng, 1))
         if is_granted(voters, first, outgoing) and is_granted(voters, second, outgoing):
             assert first & second & set(voters)
             assert first & second & set(outgoing)

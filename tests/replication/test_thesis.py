@@ -179,10 +179,10 @@ def test_a_candidate_follows_the_leader_of_its_term_or_a_later_one(term: int) ->
 
 def test_followers_draw_their_election_timeouts_at_random() -> None:
     """Section 5.2: election timeouts are chosen randomly from a fixed interval, each value of it sooner or later."""
-    chance = random.Random(5).randrange
+    rng = random.Random(5).randrange
     drawn = set()
     for _ in range(ROUNDS * 2):
-        raft = node(term=1, random_below=chance)
+        raft = node(term=1, random_below=rng)
         raft.step("n2", Heartbeat(1, 0, 0))
         drawn.add(ticks_until_term_grows(raft))
     assert drawn == set(range(PLAIN.election_ticks_min, PLAIN.election_ticks_max + 1))
@@ -206,10 +206,10 @@ def conflicts(group: Callable[[], list[Raft]]) -> float:
 
 def test_followers_rarely_time_out_together() -> None:
     """Section 5.2: randomized timeouts make it so that in most cases only a single follower times out."""
-    chance = random.Random(7).randrange
+    rng = random.Random(7).randrange
 
     def group() -> list[Raft]:
-        followers = [node(f"n{number}", size=5, term=1, random_below=chance) for number in range(1, 6)]
+        followers = [node(f"n{number}", size=5, term=1, random_below=rng) for number in range(1, 6)]
         for raft in followers:
             raft.step("n9", Heartbeat(1, 0, 0))
         return followers
@@ -219,10 +219,10 @@ def test_followers_rarely_time_out_together() -> None:
 
 def test_candidates_rarely_time_out_together() -> None:
     """Section 5.2: randomized timeouts make another split vote unlikely in the new election."""
-    chance = random.Random(8).randrange
+    rng = random.Random(8).randrange
 
     def group() -> list[Raft]:
-        return [candidate(node(f"n{number}", size=5, random_below=chance)) for number in range(1, 6)]
+        return [candidate(node(f"n{number}", size=5, random_below=rng)) for number in range(1, 6)]
 
     assert conflicts(group) < 0.15
 

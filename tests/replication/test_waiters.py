@@ -82,14 +82,14 @@ def test_time_leaves_the_outcome_open() -> None:
 
 def test_whatever_log_is_applied_each_proposal_gets_the_fate_that_it_shows() -> None:
     for seed in range(300):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         log: list[Entry] = []
         term = 1
         for index in range(1, 30):
-            term += chance.random() < 0.2
+            term += rng.random() < 0.2
             log.append(entry(index, term))
         proposals = sorted(
-            {(chance.randint(1, 32), chance.randint(1, term)) for _ in range(12)}, key=lambda place: place[::-1]
+            {(rng.randint(1, 32), rng.randint(1, term)) for _ in range(12)}, key=lambda place: place[::-1]
         )
         waiting = displaced(*proposals)
         outcome: dict[object, str] = {}

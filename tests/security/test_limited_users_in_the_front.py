@@ -51,21 +51,21 @@ async def logged_in(node: LocalServer, rules: str):
     return reader, writer
 
 
-def some_command(chance: random.Random, specs) -> list[bytes]:
+def some_command(rng: random.Random, specs) -> list[bytes]:
     """Return a command that the front knows. Every argument looks like a key, and mostly like one that is allowed."""
-    spec = chance.choice(specs[:4] if chance.random() < 0.4 else specs)
-    count = min(spec.arity_max, spec.arity_min + chance.choice([0, 0, 1, 2, 4]))
-    return [spec.name.encode(), *[chance.choice(KEYS[:2] if chance.random() < 0.7 else KEYS) for _ in range(count - 1)]]
+    spec = rng.choice(specs[:4] if rng.random() < 0.4 else specs)
+    count = min(spec.arity_max, spec.arity_min + rng.choice([0, 0, 1, 2, 4]))
+    return [spec.name.encode(), *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - 1)]]
 
 
 @pytest.mark.parametrize("rules", RULES)
 async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
-    chance = random.Random(rules)
+    rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, rules)
-    specs = [spec for spec in node.server.replica.runner.groups.specs if spec.group != "transactions"]
+    specs = [spec for spec in node.server.replica.runner.command_batches.specs if spec.group != "transactions"]
     for _ in range(700):
-        commands = [some_command(chance, specs) for _ in range(chance.choice([1, 1, 4]))]
+        commands = [some_command(rng, specs) for _ in range(rng.choice([1, 1, 4]))]
         writer.write(b"".join(map(encode_command, commands)))
         for command in commands:
             is_denied = denial(user, TABLE, TABLE.spec_for(command), command) is not None
@@ -75,13 +75,13 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
 
 @pytest.mark.parametrize("rules", RULES)
 async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
-    chance = random.Random(rules)
+    rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, f"{rules.partition(' (')[0]} +eval {''.join(rules.partition('(')[1:])}")
     script = b"local r = redis.pcall(unpack(ARGV)) return type(r) == 'table' and r.err and r.err:find('ACL fail') or 0"
-    specs = [spec for spec in node.server.replica.runner.groups.specs if spec.group != "transactions"]
+    specs = [spec for spec in node.server.replica.runner.command_batches.specs if spec.group != "transactions"]
     for _ in range(500):
-        command = some_command(chance, specs)
+        command = some_command(rng, specs)
         writer.write(encode_command([b"EVAL", script, b"0", *command]))
         is_denied = denial(user, TABLE, TABLE.spec_for(command), command) is not None
         assert (int((await reader.readline())[1:]) > 0) == is_denied, command
@@ -90,12 +90,12 @@ async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(no
 
 @pytest.mark.parametrize("rules", [*RULES, "~* +@all -multi", "~* +@all -exec"])
 async def test_a_transaction_runs_only_if_the_rules_allow_all_of_it(node: LocalServer, rules: str) -> None:
-    chance = random.Random(rules)
+    rng = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     specs = [spec for spec in TABLE.specs if spec.name in ("get", "set", "mget", "mset", "hset", "del")]
     for _ in range(40):
         reader, writer = await logged_in(node, rules)
-        commands = [[b"MULTI"], *[some_command(chance, specs) for _ in range(chance.randint(1, 2))], [b"EXEC"]]
+        commands = [[b"MULTI"], *[some_command(rng, specs) for _ in range(rng.randint(1, 2))], [b"EXEC"]]
         writer.write(b"".join(map(encode_command, commands)))
         is_denied = any(denial(user, TABLE, TABLE.spec_for(command), command) for command in commands)
         writer.write_eof()

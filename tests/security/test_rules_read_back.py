@@ -43,12 +43,12 @@ def state_of(user):
 
 def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_file(tmp_path):
     parts = [b"(", b")", b"~", b"%R~", b"%W~", b"&", b"*", b"a", b" ", b"\n", b"+get", b"-get", b"+select|", b"+@all"]
-    chance, taken = random.Random(1), {}
+    rng, taken = random.Random(1), {}
     for number in range(6000):
-        rules = [b"".join(chance.choices(parts, k=chance.randint(1, 4))) for _ in range(chance.randint(1, 2))]
+        rules = [b"".join(rng.choices(parts, k=rng.randint(1, 4))) for _ in range(rng.randint(1, 2))]
         user = User(TABLE)
         try:
-            user.follow(joined([b"(%b)" % rule if chance.random() < 0.3 else rule for rule in rules]))
+            user.follow(joined([b"(%b)" % rule if rng.random() < 0.3 else rule for rule in rules]))
             text = taken[b"%d" % number] = user.stored_text()
         except (RequestError, BadRule):
             continue

@@ -59,13 +59,13 @@ def decision(reply: bytes) -> str:
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 @pytest.mark.parametrize("seed", range(6))
 def test_rules_mean_what_they_mean_to_redis(ours: Connection, seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with Oracle() as redis:
         for round_number in range(15):
             name = b"user%d-%d" % (seed, round_number)
             told: list[bytes] = []
             for _ in range(6):
-                rules = [rule.encode() for rule in chance.choices(RULES, k=chance.randrange(1, 5))]
+                rules = [rule.encode() for rule in rng.choices(RULES, k=rng.randrange(1, 5))]
                 told += rules
                 command = [b"ACL", b"SETUSER", name, *rules]
                 assert decision(ours.send([command])[0]) == decision(redis.send([command])[0]), (told, rules)

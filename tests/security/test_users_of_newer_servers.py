@@ -45,7 +45,7 @@ def test_setuser_accepts_alldbs_and_explains_that_it_cannot_limit_databases():
 @pytest.mark.tools
 @pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
 def test_saved_users_get_no_command_that_the_server_denies_them(server: Server, tmp_path: Path) -> None:
-    path, chance = tmp_path / "users.acl", random.Random(1)
+    path, rng = tmp_path / "users.acl", random.Random(1)
     path.touch()
     with Oracle("--aclfile", str(path), server=server) as oracle:
         commands, categories = (
@@ -57,8 +57,8 @@ def test_saved_users_get_no_command_that_the_server_denies_them(server: Server, 
         wanted |= {b"without" + name: [b"+@all", b"-" + name] for name in categories}
         wanted |= {b"only" + name: [b"+" + name] for name in categories}
         for number in range(10):
-            names = chance.sample(categories, 4) + chance.sample(commands, 30)
-            wanted[b"random%d" % number] = [chance.choice([b"+", b"-"]) + name for name in names]
+            names = rng.sample(categories, 4) + rng.sample(commands, 30)
+            wanted[b"random%d" % number] = [rng.choice([b"+", b"-"]) + name for name in names]
         setting = [[b"ACL", b"SETUSER", name, b"on", b"~*", b"&*", *words] for name, words in wanted.items()]
         assert set(oracle.send([*setting, [b"ACL", b"SAVE"]])) == {OK}
         users = read_users(TABLE, path)

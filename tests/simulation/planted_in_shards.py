@@ -164,7 +164,7 @@ MISTAKES: Final = {
         MOVING._replace(nodes=3, faults=("new leader between parts",), fault_mean_us=1_000_000, pause_us=200_000),
     ),
     "leaves the answers to request ids behind": Mistake(
-        lambda: rewritten(parcels._frames, "context.once.answers_of(slots)", "[]"), ("a request id counts once",)
+        lambda: rewritten(parcels._frames, "context.request_ids.answers_of(slots)", "[]"), ("a request id counts once",)
     ),
     "gives slots before the target has the plan": Mistake(
         lambda: rewritten(Mover._refusal, "target.goal_version < plan.goal_version", "False"),

@@ -35,10 +35,10 @@ def test_what_was_done_as_asked_is_judged_right(workloads: tuple[Workload, ...])
     acknowledged = 0
     for _ in range(2000):
         asked = ledger.next("c")
-        chance = random.random()
-        if chance < 0.05:
+        rng = random.random()
+        if rng < 0.05:
             ledger.not_applied(asked)
-        elif chance < 0.1:
+        elif rng < 0.1:
             if random.random() < 0.5:
                 memory.do(asked)
             ledger.lost(asked)

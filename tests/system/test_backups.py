@@ -51,22 +51,22 @@ class Model:
     def __init__(self) -> None:
         self.steps: list[Step] = []
         self._state: State = {}
-        self._chance = random.Random(27)
+        self._rng = random.Random(27)
 
     def write(self, leader: NodeProcess, count: int) -> None:
         with grpc.insecure_channel(endpoint_of(leader)) as channel:
             for _ in range(count):
-                database = self._chance.choice((0, 3))
+                database = self._rng.choice((0, 3))
                 request = kv_pb2.ExecuteRequest(args=self._command(database), database=database)
                 index = kv_pb2_grpc.KVServiceStub(channel).Execute(request, timeout=TIMEOUT_S).header.index
                 self.steps.append(Step(index, time.time_ns() // 1_000_000, copy.deepcopy(self._state)))
                 until(lambda: time.time_ns() // 1_000_000 > self.steps[-1].time_ms, "the next millisecond")
 
     def _command(self, database: int) -> list[bytes]:
-        name = self._chance.choice(b"SET INCR RPUSH SADD HSET ZADD".split())
-        key, value = b"%s:%d" % (name, self._chance.randrange(3)), b"%d" % len(self.steps)
+        name = self._rng.choice(b"SET INCR RPUSH SADD HSET ZADD".split())
+        key, value = b"%s:%d" % (name, self._rng.randrange(3)), b"%d" % len(self.steps)
         state, place = self._state, (database, key)
-        if place in state and self._chance.random() < 0.2:
+        if place in state and self._rng.random() < 0.2:
             del state[place]
             return [b"DEL", key]
         if name == b"INCR":
@@ -127,8 +127,8 @@ def test_20_random_moments_of_backups_under_writes_and_through_a_failover_are_as
             known = {(backup["entry"], backup["bytes"]) for backup in known_backups(node)}
             assert known == {(snapshot["index"], snapshot["bytes"]) for snapshot in found["snapshots"]}
     assert (len(found["snapshots"]), len(found["restorable"]), found["gaps"]) == (2, 1, [])
-    chance = random.Random(20)
-    steps = chance.sample(model.steps[first:failover], 10) + chance.sample(model.steps[failover:], 10)
+    rng = random.Random(20)
+    steps = rng.sample(model.steps[first:failover], 10) + rng.sample(model.steps[failover:], 10)
     for number, step in enumerate(steps):
         moment = ("--to-index", step.log_index) if number % 2 else ("--to-time", format_time(step.time_ms))
         with restored(target, tmp_path / f"restored{number}", *moment) as node:

@@ -50,24 +50,24 @@ def test_a_node_follows_the_script(connection: Connection, path: Path) -> None:
 def test_a_node_answers_pipelines_as_redis_does(connection: Connection) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
-    chance = Random(1)
+    rng = Random(1)
     calls = [call for name in sorted(ARGUMENTS) for call in pool_of(name)]
     with Oracle() as oracle:
         comparison = Comparison(connection, oracle)
         for _ in range(CONVERSATIONS):
-            conversation = [chance.choice(stores()) for _ in range(6)]
-            conversation += [chance.choice(chance.choice((calls, calls, calls, stores()))) for _ in range(CALLS)]
+            conversation = [rng.choice(stores()) for _ in range(6)]
+            conversation += [rng.choice(rng.choice((calls, calls, calls, stores()))) for _ in range(CALLS)]
             comparison.check(conversation)
 
 
 def test_a_node_answers_generated_scripts_as_redis_does(connection: Connection) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
-    chance = Random(1)
+    rng = Random(1)
     kinds: Counter[bytes] = Counter()
     with Oracle() as oracle:
         for _ in range(CONVERSATIONS):
-            conversation = [[b"SELECT", b"0"], [b"FLUSHALL"], *scripts(chance, SCRIPTS_EACH)]
+            conversation = [[b"SELECT", b"0"], [b"FLUSHALL"], *scripts(rng, SCRIPTS_EACH)]
             for command, ours, theirs in zip(
                 conversation, connection.send(conversation), oracle.send(conversation), strict=True
             ):

@@ -79,7 +79,7 @@ def check(node: NodeProcess, writers: list[Writer]) -> None:
 def test_no_acknowledged_write_is_lost_over_kills_under_load(tmp_path: Path) -> None:
     seed = int(os.environ.get("REDAN_TEST_SEED", random.SystemRandom().randrange(1 << 32)))
     print(f"REDAN_TEST_SEED={seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     acknowledged = 0
     writers: list[Writer] = []
     flags = ("--wal-segment-bytes", "256kb", "--snapshot-every-bytes", "1mb")
@@ -89,7 +89,7 @@ def test_no_acknowledged_write_is_lost_over_kills_under_load(tmp_path: Path) -> 
             writers = [Writer(port, name, writers[name] if writers else None) for name in range(WRITERS)]
             for writer in writers:
                 writer.start()
-            time.sleep(chance.uniform(0.0, 0.15))  # the moment of the crash is what the test varies
+            time.sleep(rng.uniform(0.0, 0.15))  # the moment of the crash is what the test varies
             node.kill()
             for writer in writers:
                 writer.join(20)

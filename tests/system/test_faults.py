@@ -224,9 +224,9 @@ def test_a_flipped_byte_in_the_middle_is_refused_by_name_and_nothing_is_changed(
 
 def test_a_log_cut_off_anywhere_opens_with_all_its_whole_batches(killed: Path, tmp_path: Path) -> None:
     source, ends = frame_ends(killed / "data")
-    chance = random.Random(11)
+    rng = random.Random(11)
     # All but the last frames are known durable, so a cut there would be damage; of the tail any byte may be missing.
-    for number, cut in enumerate(sorted(chance.sample(range(ends[-2], ends[-1] + 300), 4))):
+    for number, cut in enumerate(sorted(rng.sample(range(ends[-2], ends[-1] + 300), 4))):
         folder = tmp_path / str(number)
         folder.mkdir()
         node = copy_of(killed, folder)

@@ -28,7 +28,7 @@ def unfinished(had_it: list[str]) -> bool:
 
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed, so there is nothing to compare with")
 def test_a_node_answers_as_redis_does_while_leadership_comes_and_goes(tmp_path: Path) -> None:
-    chance = Random(2)
+    rng = Random(2)
     calls = [call for name in sorted(ARGUMENTS) for call in pool_of(name)]
     with (
         ClusterProcesses(tmp_path, 3, *CALM) as cluster,
@@ -39,7 +39,7 @@ def test_a_node_answers_as_redis_does_while_leadership_comes_and_goes(tmp_path: 
         comparison = Comparison(Connection(peer), oracle)
         deadline = time.monotonic() + PATIENCE_S
         while unfinished(had_it) and time.monotonic() < deadline:
-            comparison.check([chance.choice(chance.choice((calls, calls, stores()))) for _ in range(CALLS)])
+            comparison.check([rng.choice(rng.choice((calls, calls, stores()))) for _ in range(CALLS)])
     assert set(had_it) == set(cluster.nodes)
 
 

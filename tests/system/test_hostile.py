@@ -143,9 +143,9 @@ def test_noise_on_any_port_harms_nobody(node: NodeProcess, plane: str) -> None:
 
 
 def test_random_resp_never_stops_a_node(node: NodeProcess) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     for _ in range(400):
-        exchange(node.connect, [b"".join(chance.choices(FRAGMENTS, k=12))])
+        exchange(node.connect, [b"".join(rng.choices(FRAGMENTS, k=12))])
     assert_serves(node)
 
 

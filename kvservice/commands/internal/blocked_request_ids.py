@@ -33,17 +33,17 @@ def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
 
 def is_answered(context: Context, args: Args) -> bool:
     """Return whether a command is such a wrapper and its reply is remembered."""
-    return args[0].startswith(ONCE) and context.once.knows(args[1])
+    return args[0].startswith(ONCE) and context.request_ids.knows(args[1])
 
 
 def _run(spec: CommandSpec, context: Context, args: Args) -> Reply:
     request_id, command = args[1], args[COMMAND_AT:]
     arguments = digest_of(context.db.index, command)
-    if (first := context.once.first_reply(request_id, arguments)) is not None:
+    if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
         return first[0]
     reply = context.call(command)
     if not is_null(reply):
-        context.once.remember(
+        context.request_ids.remember(
             request_id, arguments, reply, context.tables.of(ShardTable).slot_for(spec.keys_of(command))
         )
     return reply

@@ -50,7 +50,7 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
 @command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
-    context.once.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
+    context.request_ids.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
     return OK
 
 
@@ -65,7 +65,7 @@ def _slot_of(context: Context, spec: CommandSpec, command: Args) -> int:
 
 def _remember_unless_refused(context: Context, spec: CommandSpec, args: Args, arguments: bytes, reply: Reply) -> None:
     if not (type(reply) is ErrorReply and isinstance(reply.cause, NotWithShards)):
-        context.once.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
+        context.request_ids.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
 
 
 def _for_digest(spec: CommandSpec, reply: Reply) -> Reply:
@@ -93,7 +93,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
     def run(context: Context, args: Args) -> Reply:
         spec, command = inner(args)
         request_id, arguments = args[1], digest(context, spec, command)
-        if (first := context.once.first_reply(request_id, arguments)) is not None:
+        if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return _for_digest(spec, first[0]) if context.tables.level >= LEVEL_4 else first[0]
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         budget = context.replies
@@ -108,7 +108,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
     def run_scripted(context: Context, args: Args) -> Several:
         spec, command = inner(args)
         request_id, arguments = args[1], digest(context, spec, command)
-        if (first := context.once.first_reply(request_id, arguments)) is not None:
+        if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []
         slot = _slot_of(context, spec, command)

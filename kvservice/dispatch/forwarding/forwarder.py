@@ -162,10 +162,15 @@ class Forwarder:
         self.waiting[call_id] = waiting
         self._bytes_pending += waiting.bytes
         session = call.session
-        session.away += 1
+        session.forwarded_calls += 1
         if waiting.is_tracked:
             self._script_reads.begin(session)
-        if self._is_settled and self._link is not None and waiting.replies is None and session.pending == session.away:
+        if (
+            self._is_settled
+            and self._link is not None
+            and waiting.replies is None
+            and session.pending == session.forwarded_calls
+        ):
             self._send(call_id, waiting, self._link)
             return
         self._is_settled = False
@@ -450,7 +455,7 @@ class Forwarder:
                 waiting.replace(waiting.call.refused(DeadlinePassed()))
             is_first = session not in may_follow
             # An earlier call of the session is in this node's own log or in a batch, and this one stays behind it.
-            if is_first and session.pending > session.away:
+            if is_first and session.pending > session.forwarded_calls:
                 is_first = may_follow[session] = False
             # The call is sent, answered, held up by an earlier one, or free to run here, to be sent, or to be given up.
             if waiting.link is not None:
@@ -500,6 +505,6 @@ class Forwarder:
     def _forget(self, call_id: int, waiting: PendingCall) -> None:
         del self.waiting[call_id]
         self._bytes_pending -= waiting.bytes
-        waiting.call.session.away -= 1
+        waiting.call.session.forwarded_calls -= 1
         if waiting.is_tracked:
             self._script_reads.end(waiting.call.session, lacks_report=waiting.lacks_report)

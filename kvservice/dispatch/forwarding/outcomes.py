@@ -98,7 +98,7 @@ class SentCalls:
     def _sent_before(self, waiting: PendingCall) -> list[tuple[int, PendingCall]]:
         """Return, with their ids, the earlier calls of a call's session that have no replies yet, in order."""
         session = waiting.call.session
-        if session.away == 1:
+        if session.forwarded_calls == 1:
             return []
         items = [item for item in self._forwarder.waiting.items() if item[1].call.session is session]
         return sorted(

@@ -263,12 +263,14 @@ class BlockedClientTable:
             self.due_ms = due_ms
             self.on_due()
 
-    def time_out(self, stamp_ms: int, once: RequestIdTable, slot_for: Callable[[Sequence[bytes]], int]) -> None:
+    def time_out(self, stamp_ms: int, request_ids: RequestIdTable, slot_for: Callable[[Sequence[bytes]], int]) -> None:
         """End the waits whose deadline is at or before ``stamp_ms``."""
         while self.due_ms <= stamp_ms:
             wait = self._waits[self._deadlines[0][1]]
-            if wait.request_id and not once.knows(wait.request_id):
-                once.remember(wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY, slot_for(wait.keys))
+            if wait.request_id and not request_ids.knows(wait.request_id):
+                request_ids.remember(
+                    wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY, slot_for(wait.keys)
+                )
             self._end_with_repetitions(wait, NULL_ARRAY)
 
     def refuse(self, name: bytes) -> None:

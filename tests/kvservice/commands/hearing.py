@@ -66,10 +66,10 @@ class Hearing:
 
 def conversation(seed: int, length: int) -> list[list[bytes]]:
     """Return calls of all commands in which something changes now and then."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     stored = [call for kind in STORES for call in stores(kind)]
     names = [name for name in ARGUMENTS if (spec := TABLE.find(name.encode())) is not None and spec.is_write]
-    calls = [chance.choice(stored if chance.random() < 0.3 else pool_of(chance.choice(names))) for _ in range(length)]
+    calls = [rng.choice(stored if rng.random() < 0.3 else pool_of(rng.choice(names))) for _ in range(length)]
     # What is long past expires at once, whoever asks.
     return [call for call in calls if call[0].upper() != b"SELECT"]
 

@@ -32,7 +32,7 @@ NOT_FLOATS = [b"inf", b"-inf", b"nan", b"", b"abc", b"1e4932", b"1e5000", b"1e-5
 
 def one_of(*choices: bytes) -> Maker:
     """One of some words, as it is."""
-    return lambda chance: [chance.choice(choices)]
+    return lambda rng: [rng.choice(choices)]
 
 
 @cache
@@ -47,33 +47,33 @@ def numbers(choices: Iterable[int]) -> Maker:
 
 def either(*makers: Maker) -> Maker:
     """What one of the makers makes; a maker may be named twice."""
-    return lambda chance: chance.choice(makers)(chance)
+    return lambda rng: rng.choice(makers)(rng)
 
 
 def rarely(strange: Maker, usual: Maker) -> Maker:
     """Mostly the usual, one time in ten the strange."""
-    return lambda chance: (strange if chance.random() < 0.1 else usual)(chance)
+    return lambda rng: (strange if rng.random() < 0.1 else usual)(rng)
 
 
 def sequence(*makers: Maker) -> Maker:
     """What all the makers make, in a row."""
-    return lambda chance: [made for maker in makers for made in maker(chance)]
+    return lambda rng: [made for maker in makers for made in maker(rng)]
 
 
 def some(maker: Maker, at_most: int, at_least: int = 0) -> Maker:
     """What a maker makes in some repetitions."""
-    return lambda chance: [made for _ in range(chance.randint(at_least, at_most)) for made in maker(chance)]
+    return lambda rng: [made for _ in range(rng.randint(at_least, at_most)) for made in maker(rng)]
 
 
-def nothing(_chance: Random) -> Call:
+def nothing(_rng: Random) -> Call:
     return []
 
 
-def few_bytes(chance: Random) -> Call:
-    return [chance.choice([chance.randbytes(chance.randrange(12)), bytes(chance.choices(b"abc", k=7))])]
+def few_bytes(rng: Random) -> Call:
+    return [rng.choice([rng.randbytes(rng.randrange(12)), bytes(rng.choices(b"abc", k=7))])]
 
 
 KEY = one_of(*KEYS)
 TEXT = either(one_of(*TEXTS), one_of(*TEXTS), few_bytes, numbers(INTEGERS))
 INTEGER = rarely(either(one_of(*NOT_INTEGERS), numbers(HUGE)), numbers(INTEGERS))
-FLOAT = rarely(one_of(*NOT_FLOATS), either(one_of(*FLOATS), lambda chance: [repr(chance.gauss(0, 1e6)).encode()]))
+FLOAT = rarely(one_of(*NOT_FLOATS), either(one_of(*FLOATS), lambda rng: [repr(rng.gauss(0, 1e6)).encode()]))

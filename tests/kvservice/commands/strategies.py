@@ -245,10 +245,10 @@ STORES = {
 EVERY_STORE = STORES | NEWER_STORES
 
 
-def call_of(name: str, chance: Random, makers: dict[str, Maker] = ARGUMENTS) -> Call:
+def call_of(name: str, rng: Random, makers: dict[str, Maker] = ARGUMENTS) -> Call:
     """Return a call of one command; one in forty has an argument too few or too many."""
-    call = [*word(name.upper().encode())(chance), *makers[name](chance)]
-    roll = chance.random()
+    call = [*word(name.upper().encode())(rng), *makers[name](rng)]
+    roll = rng.random()
     # Without a count SPOP pops what chance wants, and PFCOUNT of one key changes it in Redis.
     if roll < 0.0125 and name not in ("spop", "pfcount"):
         return call[:-1] if len(call) > 1 else call
@@ -258,23 +258,23 @@ def call_of(name: str, chance: Random, makers: dict[str, Maker] = ARGUMENTS) -> 
 @cache
 def pool_of(name: str) -> tuple[Call, ...]:
     """Return many calls of one command, short ones first, which is what Hypothesis shrinks to."""
-    chance = Random(name)
-    return tuple(sorted((call_of(name, chance) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
+    rng = Random(name)
+    return tuple(sorted((call_of(name, rng) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
 
 
 @cache
 def whole_pool_of(name: str) -> tuple[Call, ...]:
     """Return many calls of one of ``EVERY_COMMAND``, also with the options that Redis 7.0 lacks."""
-    chance = Random(name)
-    newer = [call_of(name, chance, NEWER) for _ in range(POOL_SIZE)] if name in NEWER else []
+    rng = Random(name)
+    newer = [call_of(name, rng, NEWER) for _ in range(POOL_SIZE)] if name in NEWER else []
     return (*(pool_of(name) if name in ARGUMENTS else ()), *newer)
 
 
 @cache
 def stores(kind: str = "strings") -> tuple[Call, ...]:
     """Return many calls that store something."""
-    chance = Random("stores")
-    return tuple(sorted((EVERY_STORE[kind](chance) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
+    rng = Random("stores")
+    return tuple(sorted((EVERY_STORE[kind](rng) for _ in range(POOL_SIZE)), key=lambda call: (len(call), call)))
 
 
 def stores_for(name: str) -> tuple[Call, ...]:

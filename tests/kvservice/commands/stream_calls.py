@@ -24,10 +24,10 @@ BAD_ID = one_of(
 )  # fmt: skip
 STRANGE_ID = one_of(b"0", b"0-0", b"01-02", b" 1-1", b"+1-+2", b"1--05", b"1-" + SEQUENCE_MAX, b"1\x002-3")
 """Ids for Redis, though nobody would write them so."""
-SOME_ID = either(numbers(range(1, 12)), lambda chance: [b"%d-%d" % (chance.randrange(1, 12), chance.randrange(4))])
+SOME_ID = either(numbers(range(1, 12)), lambda rng: [b"%d-%d" % (rng.randrange(1, 12), rng.randrange(4))])
 ID = rarely(either(BAD_ID, STRANGE_ID), SOME_ID)
-NEW_ID = rarely(either(BAD_ID, STRANGE_ID, SOME_ID), lambda chance: [
-    chance.choice([b"%d-*", b"%d-1", b"%d"]) % chance.choice([chance.randrange(1, 12), chance.randrange(12, 400)])
+NEW_ID = rarely(either(BAD_ID, STRANGE_ID, SOME_ID), lambda rng: [
+    rng.choice([b"%d-*", b"%d-1", b"%d"]) % rng.choice([rng.randrange(1, 12), rng.randrange(12, 400)])
 ])  # fmt: skip
 """Mostly one that is above some others, so that the stream grows."""
 COUNT = rarely(either(one_of(b"-1", b"x", b""), numbers(HUGE)), numbers([0, 1, 2, 3, 10]))
@@ -40,8 +40,8 @@ TRIMMING = either(
     rarely(sequence(LIMIT, word(b"MAXLEN"), LENGTH, word(b"MINID"), ID), sequence(word(b"MAXLEN"), LENGTH)),
 )
 FIELDS = rarely(some(TEXT, 3), either(sequence(one_of(b"f"), TEXT), some(sequence(TEXT, TEXT), 3, 1)))
-FIRST = either(one_of(b"-"), ID, lambda chance: [b"(" + ID(chance)[0]])
-LAST = either(one_of(b"+"), ID, lambda chance: [b"(" + ID(chance)[0]])
+FIRST = either(one_of(b"-"), ID, lambda rng: [b"(" + ID(rng)[0]])
+LAST = either(one_of(b"+"), ID, lambda rng: [b"(" + ID(rng)[0]])
 COUNTED = either(nothing, nothing, some(sequence(word(b"COUNT"), COUNT), 2, 1), rarely(word(b"COUNT"), nothing))
 KNOWN = rarely(one_of(b"$", b">"), ID)
 ONE_OR_TWO = either(sequence(KEY, KNOWN), sequence(KEY, KEY, KNOWN, KNOWN), rarely(sequence(KEY, KEY, ID), nothing))

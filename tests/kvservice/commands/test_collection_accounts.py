@@ -19,14 +19,14 @@ CALLS = {"lists": LISTS, "streams": STREAMS} | {f"newer {name}": family.REDIS fo
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", CALLS)
 def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     calls = [call for name in sorted(CALLS[kind]) for call in whole_pool_of(name)]
     names: list[bytes] = []
     for step in range(2000):
-        call = chance.choice(calls if step % 4 else stores(kind))
+        call = rng.choice(calls if step % 4 else stores(kind))
         ours.run(*call)
         if step % 50 == 0:
-            ours.run(b"EXPIRE", b"b", b"%d" % chance.choice([0, 1000]))
+            ours.run(b"EXPIRE", b"b", b"%d" % rng.choice([0, 1000]))
         db = ours.databases[0]
         # Going through all slots after each step would take most of the time. A key that is missed shows in the count.
         keys = [(key, value) for key in {*call, *names} if (value := db.get(key)) is not None]

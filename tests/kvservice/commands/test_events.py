@@ -113,7 +113,7 @@ ABOUT_DELIVERIES = ("xreadgroup", "xack", "xclaim", "xautoclaim")
 
 
 def test_no_write_command_changes_a_key_in_silence() -> None:
-    hearing, chance = Hearing(""), Random(1)
+    hearing, rng = Hearing(""), Random(1)
     hearing.apply([WATCH])
     machine = hearing.machine
     silent = []
@@ -122,9 +122,9 @@ def test_no_write_command_changes_a_key_in_silence() -> None:
         if spec is None or not spec.is_write or name in ABOUT_DELIVERIES:
             continue
         changed = 0
-        for call in chance.sample(pool_of(name), len(pool_of(name))):
+        for call in rng.sample(pool_of(name), len(pool_of(name))):
             hearing.run([b"FLUSHALL"])
-            for stored in chance.choices(stores(chance.choice([*STORES])), k=3):
+            for stored in rng.choices(stores(rng.choice([*STORES])), k=3):
                 hearing.run(stored)
             before = state_of(hearing)
             hearing.run(call)

@@ -101,18 +101,18 @@ class Listener:
         db.remove(slot, key)
 
 
-def some_command(chance: random.Random, names: int) -> list[bytes]:
-    kind = chance.choice([*FORMS])
-    name, *words = chance.choice(OF_ANY_TYPE if chance.random() < 0.06 else FORMS[kind]).split()
+def some_command(rng: random.Random, names: int) -> list[bytes]:
+    kind = rng.choice([*FORMS])
+    name, *words = rng.choice(OF_ANY_TYPE if rng.random() < 0.06 else FORMS[kind]).split()
     # A string at the key of a collection would stay there, and refuse all that follows.
     makers = {
-        "key": lambda: chance.choice(KEYS[kind] if kind == "string" or chance.random() < 0.98 else KEYS["string"]),
-        "text": lambda: b"v" * chance.choice([0, 3, 3, 3, 3, 3, 40, 70]),
-        "name": lambda: b"n%d" % chance.randrange(names) + b"." * (70 * (chance.random() < 0.05)),
-        "number": lambda: chance.choice(ODD) if chance.random() < 0.2 else b"%d" % chance.randrange(-9, 9),
-        "time": lambda: chance.choice(ODD) if chance.random() < 0.2 else b"%d" % chance.choice([1, 90, 10**4, 10**7]),
-        "bound": lambda: chance.choice([chance.choice(ODD_BOUNDS), b"(" + makers["number"](), makers["number"]()]),
-        "option": lambda: chance.choice([b"WITHSCORES", b"withscores", b"WithScores", b"WITHSCORE", b"REV", b"LIMIT"]),
+        "key": lambda: rng.choice(KEYS[kind] if kind == "string" or rng.random() < 0.98 else KEYS["string"]),
+        "text": lambda: b"v" * rng.choice([0, 3, 3, 3, 3, 3, 40, 70]),
+        "name": lambda: b"n%d" % rng.randrange(names) + b"." * (70 * (rng.random() < 0.05)),
+        "number": lambda: rng.choice(ODD) if rng.random() < 0.2 else b"%d" % rng.randrange(-9, 9),
+        "time": lambda: rng.choice(ODD) if rng.random() < 0.2 else b"%d" % rng.choice([1, 90, 10**4, 10**7]),
+        "bound": lambda: rng.choice([rng.choice(ODD_BOUNDS), b"(" + makers["number"](), makers["number"]()]),
+        "option": lambda: rng.choice([b"WITHSCORES", b"withscores", b"WithScores", b"WITHSCORE", b"REV", b"LIMIT"]),
     }
     return [name.encode(), *[makers[word]() if word in makers else word.encode() for word in ["key", *words]]]
 
@@ -136,7 +136,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 @pytest.mark.parametrize("seed", range(5))
 def test_random_commands_do_what_their_twins_do(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     worlds = InProcess(TABLE), InProcess(TWINS)
     listeners = Listener(), Listener()
     for world, listener in zip(worlds, listeners, strict=True):
@@ -151,7 +151,7 @@ def test_random_commands_do_what_their_twins_do(seed: int) -> None:
         world.context.on_miss = listener.note
     names = set()
     for _ in range(12_000):
-        command, pause_ms = some_command(chance, 300 if seed < 2 else 5), chance.choice([0, 0, 0, 1, 40])
+        command, pause_ms = some_command(rng, 300 if seed < 2 else 5), rng.choice([0, 0, 0, 1, 40])
         names.add(command[0].decode().lower())
         outcomes = []
         for world, listener in zip(worlds, listeners, strict=True):

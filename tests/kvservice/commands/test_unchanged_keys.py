@@ -28,25 +28,25 @@ WATCH = b"n1/1/1"
 @pytest.mark.parametrize("name", sorted(set(WRITES) - CHANGE_UNTOLD_IN_REDIS))
 def test_a_write_breaks_a_watch_as_on_a_real_server(oracle, name):
     kinds = STORES_BY_GROUP.get(TABLE.named(name.encode()).group, [*STORES])
-    chance, ours, compared = Random(name), Hearing(""), 0
+    rng, ours, compared = Random(name), Hearing(""), 0
     ours.now_ms = int(time.time() * 1000)
     for _ in range(12):
         ours.run([b"FLUSHALL"])
         oracle.send([[b"FLUSHALL"]])
         for _ in range(5):
             # The second time, many calls have nothing left to change.
-            calls = [chance.choice(stores(chance.choice(kinds))), *[chance.choice(pool_of(name))] * 2]
-            outcomes = [outcome(oracle, ours, call, chance) for call in calls if call[0] != b"SELECT"]
+            calls = [rng.choice(stores(rng.choice(kinds))), *[rng.choice(pool_of(name))] * 2]
+            outcomes = [outcome(oracle, ours, call, rng) for call in calls if call[0] != b"SELECT"]
             if None in outcomes:
                 break
             compared += 1
     assert compared > 10
 
 
-def outcome(oracle, ours, call, chance):
+def outcome(oracle, ours, call, rng):
     """Compare whether a call breaks the watch of one of its keys; None if the servers answer it differently."""
     try:
-        key = chance.choice(TABLE.spec_for(call).keys_of(call) or [b"a"])
+        key = rng.choice(TABLE.spec_for(call).keys_of(call) or [b"a"])
     except RequestError:
         return False
     existed = ours.run([b"EXISTS", key])

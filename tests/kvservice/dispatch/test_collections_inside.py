@@ -67,7 +67,7 @@ def is_queued(call: Call) -> bool:
 def test_collections_are_answered_as_by_redis(inside: Callable[[Send], Conversation]) -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
-    clients, chance = Clients(), Random(1)
+    clients, rng = Clients(), Random(1)
 
     def send(commands: list[Call]) -> list[bytes]:
         replies = []
@@ -84,7 +84,7 @@ def test_collections_are_answered_as_by_redis(inside: Callable[[Send], Conversat
     with Oracle() as oracle:
         comparison = Comparison(inside(send), inside(oracle.send), set_time)
         for _ in range(CONVERSATIONS):
-            conversation = chance.choices(stored, k=6) + [
-                chance.choice(chance.choice((calls, calls, stored))) for _ in range(50)
+            conversation = rng.choices(stored, k=6) + [
+                rng.choice(rng.choice((calls, calls, stored))) for _ in range(50)
             ]
             comparison.check(conversation)

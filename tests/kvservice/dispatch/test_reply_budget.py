@@ -100,7 +100,7 @@ def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
     bench.replica.client.ask(0, [request_ids.wrapped(TABLE, b"id", whole)], replies.extend)
     bench.run(bench.peer(), "PING")
     assert replies == [[1, MB]]
-    assert replayed(bench)[0].once.answers() == bench.machine.once.answers()
+    assert replayed(bench)[0].request_ids.answers() == bench.machine.request_ids.answers()
 
 
 def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monkeypatch):

@@ -188,17 +188,17 @@ def test_a_late_reply_for_a_caller_that_left_is_dropped() -> None:
 def test_random_conversations_are_answered_in_order() -> None:
     """Each reply names its own command, so that any exchange of two shows."""
     for seed in range(60):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         bench = Bench()
         peers = [bench.peer() for _ in range(3)]
         expected: dict[int, list[object]] = {peer.id: [] for peer in peers}
         number = 0
         for _ in range(40):
-            peer = chance.choice(peers)
+            peer = rng.choice(peers)
             lines = []
-            for _ in range(chance.randint(1, 4)):
+            for _ in range(rng.randint(1, 4)):
                 number += 1
-                name = chance.choice(["CLIENT", "SET", "UNKNOWN"])
+                name = rng.choice(["CLIENT", "SET", "UNKNOWN"])
                 key = f"p{peer.id}"
                 if name == "CLIENT":
                     lines += [f"CLIENT SETNAME {number}", "CLIENT GETNAME"]
@@ -210,9 +210,9 @@ def test_random_conversations_are_answered_in_order() -> None:
                     lines += [f"SET {key} {number}", f"GET {key}"]
                     expected[peer.id] += ["OK", b"%d" % number]
             bench.send(peer, *lines)
-            if chance.random() < 0.4:
+            if rng.random() < 0.4:
                 bench.turn()
-            if chance.random() < 0.4 and bench.node.queued:
+            if rng.random() < 0.4 and bench.node.queued:
                 bench.commit(1)
         for peer in peers:
             assert texts(bench.run(peer, "GET none")) == [*expected[peer.id], None], seed

@@ -265,10 +265,10 @@ class Conversation:
         self._number = 0
         self._latest: bytes | None = None
 
-    def line(self, chance: random.Random) -> str:
+    def line(self, rng: random.Random) -> str:
         """Return the next command."""
         self._number += 1
-        name = chance.choice(["SET", "GET", "GET", "NO", "CLIENT"])
+        name = rng.choice(["SET", "GET", "GET", "NO", "CLIENT"])
         if name == "GET":
             self.expected.append(self._latest)
             return f"GET p{self.peer.id}"
@@ -284,17 +284,17 @@ class Conversation:
 
 def test_random_conversations_over_rounds_and_entries_are_answered_in_order() -> None:
     for seed in range(80):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         bench = leader_of_several()
         conversations = [Conversation(bench.peer()) for _ in range(3)]
         for _ in range(60):
-            conversation = chance.choice(conversations)
-            bench.send(conversation.peer, *(conversation.line(chance) for _ in range(chance.randint(1, 3))))
-            if chance.random() < 0.5:
+            conversation = rng.choice(conversations)
+            bench.send(conversation.peer, *(conversation.line(rng) for _ in range(rng.randint(1, 3))))
+            if rng.random() < 0.5:
                 bench.turn()
-            if chance.random() < 0.4 and bench.node.queued:
+            if rng.random() < 0.4 and bench.node.queued:
                 bench.commit(1)
-            if chance.random() < 0.4 and bench.node.reads:
+            if rng.random() < 0.4 and bench.node.reads:
                 bench.end_round(1)
         for _ in range(200):
             bench.turn()

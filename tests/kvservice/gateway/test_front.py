@@ -29,32 +29,32 @@ async def node(tmp_path: Path) -> AsyncIterator[LocalServer]:
     assert await running.stopped() == 0
 
 
-def some_command(chance: random.Random, prefix: bytes, plain_share: float) -> list[bytes]:
+def some_command(rng: random.Random, prefix: bytes, plain_share: float) -> list[bytes]:
     def key() -> bytes:
-        return b"%b:{%d}%d" % (prefix, chance.randrange(3), chance.randrange(40))
+        return b"%b:{%d}%d" % (prefix, rng.randrange(3), rng.randrange(40))
 
-    if chance.random() < plain_share:
-        match chance.choice(PLAIN):
+    if rng.random() < plain_share:
+        match rng.choice(PLAIN):
             case "GET":
-                return [chance.choice([b"GET", b"get", b"Get"]), key()]
+                return [rng.choice([b"GET", b"get", b"Get"]), key()]
             case "SET":
-                return [b"SET", key(), chance.choice(TEXTS)]
+                return [b"SET", key(), rng.choice(TEXTS)]
             case _:
-                return [b"MGET", *[key() for _ in range(chance.randrange(1, 12))]]
-    return chance.choice(
+                return [b"MGET", *[key() for _ in range(rng.randrange(1, 12))]]
+    return rng.choice(
         [
             [b"APPEND", key(), b"more"],
             [b"DEL", key(), key()],
             [b"PEXPIRE", key(), b"100000000"],
             [b"STRLEN", key()],
             [b"PING"],
-            [b"ECHO", chance.choice(TEXTS)],
+            [b"ECHO", rng.choice(TEXTS)],
             [b"INCR", key()],
             [b"GET", key(), b"too many"],
             [b"SET", key(), b"v", b"NX"],
             [b"NONSENSE"],
             [b"GETRANGE", key(), b"0", b"5"],
-            [b"hset", key(), b"field", chance.choice(TEXTS), b"n", b"1"],
+            [b"hset", key(), b"field", rng.choice(TEXTS), b"n", b"1"],
             [b"HGET", key(), b"field"],
             [b"hGetAll", key()],
             [b"HDEL", key(), b"field"],
@@ -62,9 +62,9 @@ def some_command(chance: random.Random, prefix: bytes, plain_share: float) -> li
             [b"LPOP", key()],
             [b"LRANGE", key(), b"0", b"-1"],
             [b"EXISTS", key(), key()],
-            [b"MSET", key(), chance.choice(TEXTS), key(), b"1"],
+            [b"MSET", key(), rng.choice(TEXTS), key(), b"1"],
             [b"MSET", key(), b"1", key()],
-            [b"ZADD", key(), chance.choice([b"-0", b"0", b"-7", b"1.5", b"1e15", b"1e300", b"inf"]), key()],
+            [b"ZADD", key(), rng.choice([b"-0", b"0", b"-7", b"1.5", b"1e15", b"1e300", b"inf"]), key()],
             [b"ZPOPMIN", key()],
             [b"ZMSCORE", key(), key(), key()],
         ]
@@ -84,7 +84,7 @@ def reply_of(model: InProcess, command: list[bytes]) -> Reply:
 
 async def converse(node: LocalServer, number: int, *, plain_share: float, protocol: int) -> None:
     """Send random commands in random cuts, and compare all replies with those of the commands' own functions."""
-    chance = random.Random(f"{number} {plain_share} {protocol}")
+    rng = random.Random(f"{number} {plain_share} {protocol}")
     prefix = b"client%d" % number
     model = InProcess()
     reader, writer = await node.connect()
@@ -94,16 +94,16 @@ async def converse(node: LocalServer, number: int, *, plain_share: float, protoc
         await reader.readuntil(b"modules\r\n*0\r\n")
     encode = encode_resp3 if protocol == 3 else encode_resp2
     for _ in range(60):
-        commands = [some_command(chance, prefix, plain_share) for _ in range(chance.choice([1, 2, 16, 100]))]
+        commands = [some_command(rng, prefix, plain_share) for _ in range(rng.choice([1, 2, 16, 100]))]
         expected += encode([reply_of(model, command) for command in commands])
         sent = b"".join(map(encode_command, commands))
         while sent:
-            size = chance.choice([len(sent), len(sent), chance.randrange(1, len(sent) + 1)])
+            size = rng.choice([len(sent), len(sent), rng.randrange(1, len(sent) + 1)])
             writer.write(sent[:size])
             sent = sent[size:]
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 await asyncio.sleep(0)
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             found = await reader.readexactly(len(expected))
             assert found == expected
             expected = b""

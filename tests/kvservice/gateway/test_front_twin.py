@@ -51,39 +51,39 @@ def make_node():
         node.close()
 
 
-def some(chance, templates):
-    keys = {name: f"{name}{chance.randrange(2)}" for name in "slzh"}
-    return [word.format(n=chance.randrange(99), **keys).encode() for word in chance.choice(templates).split()]
+def some(rng, templates):
+    keys = {name: f"{name}{rng.randrange(2)}" for name in "slzh"}
+    return [word.format(n=rng.randrange(99), **keys).encode() for word in rng.choice(templates).split()]
 
 
-def some_input(chance, pops):
+def some_input(rng, pops):
     """Return what a client sends at once. Reads before a write are left out: only the front answers them early."""
 
     def transaction(templates):
-        inside = [some(chance, templates) for _ in range(chance.choice([0, 1, 2, 2, 5, 70]))]
-        return [[chance.choice([b"MULTI", b"multi"])], *inside, [chance.choice([b"EXEC", b"exec"])]]
+        inside = [some(rng, templates) for _ in range(rng.choice([0, 1, 2, 2, 5, 70]))]
+        return [[rng.choice([b"MULTI", b"multi"])], *inside, [rng.choice([b"EXEC", b"exec"])]]
 
-    match chance.randrange(12):
+    match rng.randrange(12):
         case 0 | 1 | 2:
-            return [some(chance, pops)]
+            return [some(rng, pops)]
         case 3 | 4:
             return transaction(WRITES + READS)
         case 5:
             return transaction(READS)
         case 6:
-            return [some(chance, WRITES), *transaction(WRITES + READS), *transaction(READS), some(chance, READS)]
+            return [some(rng, WRITES), *transaction(WRITES + READS), *transaction(READS), some(rng, READS)]
         case 7:
             return transaction(WRITES + POPS + ("NOSUCH",))
         case 8:
-            return [some(chance, ("WATCH {s} {l}", "SELECT 0", "SELECT 0", "SELECT 1"))]
+            return [some(rng, ("WATCH {s} {l}", "SELECT 0", "SELECT 0", "SELECT 1"))]
         case 9:
-            return [some(chance, READS)]
-    return [some(chance, WRITES), some(chance, WRITES + READS)]
+            return [some(rng, READS)]
+    return [some(rng, WRITES), some(rng, WRITES + READS)]
 
 
 def run_story(node, seed):
     """Yield, after each step of random traffic, all that can be seen of a node."""
-    chance, bench, walk = Random(seed), node.bench, None
+    rng, bench, walk = Random(seed), node.bench, None
     operator, subscriber, *clients = [node.connect() for _ in range(10)]
     node.ask(operator, "APPEND grown a", "APPEND grown b", "RPUSH long" + " e" * 1100)
     node.ask(subscriber, "PSUBSCRIBE __key*")
@@ -91,27 +91,27 @@ def run_story(node, seed):
         node.ask(client, "HELLO 3")
     for _ in range(150):
         idle = [client for client in clients if not client.connection.held]
-        senders = chance.sample(idle, min(len(idle), chance.randint(1, 3)))
+        senders = rng.sample(idle, min(len(idle), rng.randint(1, 3)))
         for client in senders:
             # A move that is refused uses up the name of a wait only in the front, and the logs would differ in that.
-            commands = some_input(chance, POPS if bench.config.maxmemory == 1 else POPS + MOVES)
+            commands = some_input(rng, POPS if bench.config.maxmemory == 1 else POPS + MOVES)
             client.send(commands)
-            if commands[0][0].upper().startswith(b"B") and chance.random() < 0.3:
-                client.leave() if chance.random() < 0.3 else client.send([[b"PING"]])
+            if commands[0][0].upper().startswith(b"B") and rng.random() < 0.3:
+                client.leave() if rng.random() < 0.3 else client.send([[b"PING"]])
         node.turn()
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             # The proposed entry is applied all the same, but as ordinary calls.
             bench.lead("n1", bench.node.term + 1, is_leader=True)
         node.settle()
         snapshot = None
         if walk is None:
             walk = bench.machine.begin_walk()
-        elif chance.random() < 0.2:
+        elif rng.random() < 0.2:
             while walk.next_slice(1000) is not None:
                 pass
             snapshot, walk, bench.machine.snapshot = walk.digest, None, None
-        bench.node.now_ms += chance.choice([0, 10, 400])
-        node.ask(operator, "CONFIG SET " + chance.choice(SETTINGS) if chance.random() < 0.1 else "DEL none")
+        bench.node.now_ms += rng.choice([0, 10, 400])
+        node.ask(operator, "CONFIG SET " + rng.choice(SETTINGS) if rng.random() < 0.1 else "DEL none")
         received = [client.taken() for client in (subscriber, *clients)]
         yield bench.node.log[-6:], received, bench.machine.digests.value, snapshot
         clients = [node.connect() if client.connection.is_closed else client for client in clients]

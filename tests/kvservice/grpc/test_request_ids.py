@@ -119,7 +119,7 @@ async def test_what_needs_no_id_passes_as_it_is(node: Node) -> None:
     for args in ([b"NOTHING", b"k"], [b"SET", b"k"], [b"OBJECT", b"NOTHING"], [b"DBSIZE"]):
         plain = await _outcome(client, args, "")
         assert await _outcome(client, args, "some") == plain
-    assert len(local.machine.once) == 0
+    assert len(local.machine.request_ids) == 0
 
 
 async def _outcome(client: Client, args: list[bytes], request_id: str) -> str:

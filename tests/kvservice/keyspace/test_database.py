@@ -57,14 +57,14 @@ def test_the_books_agree_after_any_commands(steps: list[tuple[str, int, int, int
 
 
 def test_the_index_of_a_crowded_slot_follows_its_keys(ours: InProcess) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     db = ours.databases[0]
     for number in range(LARGE_SLOT_KEYS):
         db.set(b"{tag}%d" % number, 1)
     assert not db.large_slots
     for _ in range(5_000):
-        ours.run(chance.choice([b"SET", b"SET", b"APPEND"]), b"{tag}%d" % chance.randrange(9_000), b"1")
-        ours.run(b"DEL", b"{tag}%d" % chance.randrange(9_000))
+        ours.run(rng.choice([b"SET", b"SET", b"APPEND"]), b"{tag}%d" % rng.randrange(9_000), b"1")
+        ours.run(b"DEL", b"{tag}%d" % rng.randrange(9_000))
     assert db.large_slots
     check(db)
     ours.say("SWAPDB 0 5")

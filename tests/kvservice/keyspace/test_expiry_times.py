@@ -17,13 +17,13 @@ pytestmark = pytest.mark.parametrize("kind", dict.fromkeys([ExpiryTimes, DictExp
 EXTREMES = [-(1 << 63), -1, 0, NEVER_MS]
 
 
-def assert_same(table, plain, chance):
+def assert_same(table, plain, rng):
     assert dict(table.items()) == plain
     assert len(table) == len(plain)
     assert [*zip(table, table.values(), strict=True)] == [*table.items()]
     assert [*reversed(table)] == [*table.keys()][::-1]
     assert table.earliest_ms() == min(plain.values(), default=NEVER_MS)
-    now_ms, limit = chance.randrange(1000), chance.choice([1, 10, 10**6])
+    now_ms, limit = rng.randrange(1000), rng.choice([1, 10, 10**6])
     due, found = {key for key in plain if plain[key] <= now_ms}, table.due(now_ms, limit)
     assert len(due & {*found}) == len(found) == min(limit, len(due))
     assert table.count_due(now_ms) == len(due)
@@ -32,24 +32,24 @@ def assert_same(table, plain, chance):
 @pytest.mark.parametrize("names", [3, 70, 300, 3000])
 def test_random_changes_agree_with_a_dict(kind, names, monkeypatch):
     monkeypatch.setattr(expiry_times, "SEARCHED_KEYS_MAX", 100)
-    chance, table, plain = random.Random(names), kind(), {}
+    rng, table, plain = random.Random(names), kind(), {}
     for step in range(20_000):
-        key = b"%d" % chance.randrange(names)
-        time_ms = chance.randrange(1000) if step % 500 else chance.choice(EXTREMES)
+        key = b"%d" % rng.randrange(names)
+        time_ms = rng.randrange(1000) if step % 500 else rng.choice(EXTREMES)
         # The table fills and empties in turn.
-        if chance.random() < (0.9, 0.5, 0.05)[step // 2500 % 3]:
+        if rng.random() < (0.9, 0.5, 0.05)[step // 2500 % 3]:
             table[key] = plain[key] = time_ms
         else:
             assert table.pop(key, None) == plain.pop(key, None)
-        key = b"%d" % chance.randrange(names)
+        key = b"%d" % rng.randrange(names)
         assert (key in table, table.get(key), table.get(key, 5)) == (key in plain, plain.get(key), plain.get(key, 5))
-        if chance.randrange(100) == 0:
-            assert_same(table, plain, chance)
-        if chance.randrange(500) == 0:
-            loaded = {b"%d" % chance.randrange(names): chance.choice([None, time_ms]) for _ in range(names // 10)}
+        if rng.randrange(100) == 0:
+            assert_same(table, plain, rng)
+        if rng.randrange(500) == 0:
+            loaded = {b"%d" % rng.randrange(names): rng.choice([None, time_ms]) for _ in range(names // 10)}
             table.load(loaded, [*loaded.values()])
             plain |= {key: time_ms for key, time_ms in loaded.items() if time_ms is not None}
-        if chance.randrange(1000) == 0:
+        if rng.randrange(1000) == 0:
             original, table = table, table.copy()
             assert original == table
             original[key] = -5

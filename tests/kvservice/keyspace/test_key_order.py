@@ -32,18 +32,18 @@ def check(db: Database) -> None:
     assert set(map(id, ordered)) == set(map(id, stored)), "keys are there once"
 
 
-def some_commands(chance: Random) -> list[Args]:
+def some_commands(rng: Random) -> list[Args]:
     """Return commands that the log may have."""
-    if chance.random() < 0.5:
-        name = chance.choice([b"SET", b"DEL"])
-        keys = [b"%d" % chance.randrange(400) for _ in range(chance.randrange(1, 90))]
+    if rng.random() < 0.5:
+        name = rng.choice([b"SET", b"DEL"])
+        keys = [b"%d" % rng.randrange(400) for _ in range(rng.randrange(1, 90))]
         return [[name, key, b"v"] if name == b"SET" else [name, key] for key in keys]
-    if chance.random() < 0.1:
-        first, end = sorted([b"%d" % chance.randrange(400), b"%d" % chance.randrange(400)])
-        return [[DELETE_RANGE, first, end, b"%d" % chance.randrange(4)]]
-    name = chance.choice([*WIPERS, "move", "copy"]) if chance.random() < 0.1 else chance.choice(NAMES)
+    if rng.random() < 0.1:
+        first, end = sorted([b"%d" % rng.randrange(400), b"%d" % rng.randrange(400)])
+        return [[DELETE_RANGE, first, end, b"%d" % rng.randrange(4)]]
+    name = rng.choice([*WIPERS, "move", "copy"]) if rng.random() < 0.1 else rng.choice(NAMES)
     known: list[Args] = []
-    for command in [*chance.sample(stores(), 5), *chance.sample(whole_pool_of(name), 20)]:
+    for command in [*rng.sample(stores(), 5), *rng.sample(whole_pool_of(name), 20)]:
         try:
             spec = TABLE.spec_for(command)
         except RequestError:
@@ -55,18 +55,18 @@ def some_commands(chance: Random) -> list[Args]:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     bench = Bench()
     machine = bench.machine
     for turn in range(1, TURNS):
         for db in machine.databases[:2]:
-            if chance.random() < 0.2:
-                db.in_order(chance.choice([0, 10, 100, 1_000, 2_000, 10_000]))
-            elif chance.random() < 0.02:
+            if rng.random() < 0.2:
+                db.in_order(rng.choice([0, 10, 100, 1_000, 2_000, 10_000]))
+            elif rng.random() < 0.02:
                 db.drop_order()
         machine.begin_entry(turn, 1, START_MS + 40 * turn, b"")
         # A node that replays runs plain SETs and DELs in compiled loops.
-        machine.replay(encode_commands(some_commands(chance)), chance.randrange(2))
+        machine.replay(encode_commands(some_commands(rng)), rng.randrange(2))
         machine.end_entry()
         if turn % 5 == 0:
             expire_slice(machine.databases, machine.clock.stamp_ms, 7)
@@ -82,18 +82,18 @@ def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
 @pytest.mark.parametrize("name", [b"{tag}%d", b"%d"])
 def test_keys_come_and_go_while_they_are_put_in_order(name: bytes) -> None:
     db = Bench().machine.databases[0]
-    chance = Random(1)
+    rng = Random(1)
     for number in range(5_000):
         db.set(name % number, 1)
     slices = 0
     while db.in_order(50) is None:
         slices += 1
         for _ in range(3):
-            key = name % chance.randrange(7_000)
-            if chance.random() < 0.8:
+            key = name % rng.randrange(7_000)
+            if rng.random() < 0.8:
                 db.delete(key)
             db.set_until(key, 1, START_MS)
-        db.delete(name % chance.randrange(7_000))
+        db.delete(name % rng.randrange(7_000))
     assert slices > 100
     check(db)
 
@@ -112,9 +112,9 @@ def test_an_order_is_whole_soon_however_much_is_written() -> None:
 
 def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
     db = Bench().machine.databases[0]
-    chance = Random(1)
+    rng = Random(1)
     for number in range(20_000):
-        db.set(b"{tag}%d" % number if number % 2 else b"%d" % int(chance.paretovariate(0.1) * 1000), 1)
+        db.set(b"{tag}%d" % number if number % 2 else b"%d" % int(rng.paretovariate(0.1) * 1000), 1)
     db.in_order()
     assert isinstance(db.order, KeyOrderBuilder)
     while db.order._listed or not db.order._partitions:
@@ -126,13 +126,13 @@ def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     one, other = Bench().machine.databases[0], Bench().machine.databases[0]
     for db in (one, other):
         db.clock.now_ms = db.clock.stamp_ms = START_MS
     for _ in range(3_000):
-        key = b"%d" % chance.randrange(5_000)
-        due_ms = START_MS + chance.randrange(1, 50) if chance.random() < 0.5 else None
+        key = b"%d" % rng.randrange(5_000)
+        due_ms = START_MS + rng.randrange(1, 50) if rng.random() < 0.5 else None
         for db in (one, other):
             db.set(key, 1)
             if due_ms is not None:
@@ -143,7 +143,7 @@ def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatc
     monkeypatch.setattr("kvservice.commands.internal.key_ranges.AT_ONCE_KEYS", 1)
     one.in_order(1_000_000)
     for count in (1, 3, 100, 10_000):
-        first, end = b"%d" % chance.randrange(5_000), chance.choice([None, b"%d" % chance.randrange(5_000)])
+        first, end = b"%d" % rng.randrange(5_000), rng.choice([None, b"%d" % rng.randrange(5_000)])
         assert first_live(one, first, end, count) == first_live(other, first, end, count)
         assert isinstance(other.order, KeyOrderBuilder)
 

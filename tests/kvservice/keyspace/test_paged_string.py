@@ -78,12 +78,12 @@ def dataset_digest(machine):
 
 
 def test_a_paged_string_does_what_a_bytearray_does():
-    chance = Random(1)
+    rng = Random(1)
     ours, model, copies = raw_string(TEXT), bytearray(TEXT), []
     for step in range(400):
-        start = max(0, chance.randrange(len(model) // PAGE_BYTES) * PAGE_BYTES + chance.randint(-3, 3))
-        size = min(chance.choice([1, 2, 9, PAGE_BYTES, 3 * PAGE_BYTES]), len(model) - start)
-        text = chance.choice([bytes(size), b"\xff" * size, chance.randbytes(size)])
+        start = max(0, rng.randrange(len(model) // PAGE_BYTES) * PAGE_BYTES + rng.randint(-3, 3))
+        size = min(rng.choice([1, 2, 9, PAGE_BYTES, 3 * PAGE_BYTES]), len(model) - start)
+        text = rng.choice([bytes(size), b"\xff" * size, rng.randbytes(size)])
         ours[start:], model[start : start + size] = text, text
         ours[start] = model[start] = model[start] ^ step % 2
         if step % 20 == 0:
@@ -91,7 +91,7 @@ def test_a_paged_string_does_what_a_bytearray_does():
             ours.pad(len(model) + size)
             ours.extend([text])
             model += bytes(size) + text
-        part = slice(*(chance.choice([None, chance.randint(-len(model), len(model) + 30)]) for _ in range(2)))
+        part = slice(*(rng.choice([None, rng.randint(-len(model), len(model) + 30)]) for _ in range(2)))
         assert (len(ours), ours[start], ours[part] == model[part]) == (len(model), model[start], True)
     assert all(bytes(copy) == text for copy, text in copies)
 
@@ -115,11 +115,11 @@ def test_zeros_take_almost_no_memory_and_a_changed_copy_takes_one_page():
 @pytest.mark.parametrize("is_watched", [False, True])
 @pytest.mark.slow
 def test_every_command_answers_and_changes_the_same(is_watched):
-    pair, chance, met = Pair(), Random(2), 0
+    pair, rng, met = Pair(), Random(2), 0
     for node in (pair.plain, pair.paged) * is_watched:
         node.apply([b"REDAN.WATCHED"])
     for name in sorted(set(EVERY_COMMAND) - {"object", "time", "lcs"}):
-        for call in chance.sample(whole_pool_of(name), 4):
+        for call in rng.sample(whole_pool_of(name), 4):
             try:
                 keys = TABLE.spec_for(call).keys_of(call)
             except RequestError:
@@ -135,28 +135,28 @@ def test_every_command_answers_and_changes_the_same(is_watched):
     assert met > 300
 
 
-def random_bit_command(chance):
+def random_bit_command(rng):
     def offset(unit=1):
-        return max(0, chance.randrange(LENGTH // PAGE_BYTES + 3) * PAGE_BYTES * unit + chance.randint(-9, 9))
+        return max(0, rng.randrange(LENGTH // PAGE_BYTES + 3) * PAGE_BYTES * unit + rng.randint(-9, 9))
 
-    key, other, unit = *chance.sample("abc", 2), chance.choice(["BYTE", "BIT"])
-    bounds = [chance.choice([1, -1]) * offset(8 if unit == "BIT" else 1) for _ in range(2)]
-    operation = chance.choice(["AND", "OR", "XOR", "DIFF", "DIFF1", "ANDOR", "ONE"])
-    width = chance.choice(["u1", "i13", "u63", "i64"])
-    return chance.choice(
+    key, other, unit = *rng.sample("abc", 2), rng.choice(["BYTE", "BIT"])
+    bounds = [rng.choice([1, -1]) * offset(8 if unit == "BIT" else 1) for _ in range(2)]
+    operation = rng.choice(["AND", "OR", "XOR", "DIFF", "DIFF1", "ANDOR", "ONE"])
+    width = rng.choice(["u1", "i13", "u63", "i64"])
+    return rng.choice(
         [
-            ["SETBIT", key, offset(8), chance.randrange(2)],
+            ["SETBIT", key, offset(8), rng.randrange(2)],
             ["GETBIT", key, offset(8)],
             ["BITCOUNT", key, *bounds, unit],
-            ["BITPOS", key, chance.randrange(2), *bounds, unit],
-            ["BITFIELD", key, "INCRBY", width, offset(8), chance.randrange(1 << 40), "GET", width, offset(8)],
+            ["BITPOS", key, rng.randrange(2), *bounds, unit],
+            ["BITFIELD", key, "INCRBY", width, offset(8), rng.randrange(1 << 40), "GET", width, offset(8)],
             ["BITFIELD_RO", key, "GET", width, offset(8)],
-            ["BITOP", operation, key, other, *chance.sample("abcd", 2)],
+            ["BITOP", operation, key, other, *rng.sample("abcd", 2)],
             ["BITOP", "NOT", key, other],
-            ["SETRANGE", key, offset(), chance.randbytes(chance.choice([3, 20_000]))],
-            ["APPEND", key, chance.randbytes(9000)],
+            ["SETRANGE", key, offset(), rng.randbytes(rng.choice([3, 20_000]))],
+            ["APPEND", key, rng.randbytes(9000)],
             ["GETRANGE", key, *bounds],
-            ["SET", key, TEXT[: chance.choice([10, PAGED_FROM - 5000, LENGTH])]],
+            ["SET", key, TEXT[: rng.choice([10, PAGED_FROM - 5000, LENGTH])]],
             ["COPY", other, key, "REPLACE"],
             ["DIGEST", key],
         ]
@@ -164,9 +164,9 @@ def random_bit_command(chance):
 
 
 def test_bits_at_the_borders_of_pages_are_the_same():
-    pair, chance, met = Pair(), Random(3), 0
+    pair, rng, met = Pair(), Random(3), 0
     for step in range(1500):
-        pair.run(*random_bit_command(chance))
+        pair.run(*random_bit_command(rng))
         met += pair.is_paged(b"a")
         if step % 50 == 0:
             pair.check()

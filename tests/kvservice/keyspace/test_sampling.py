@@ -24,7 +24,7 @@ def test_every_key_is_drawn_as_often_whether_its_slot_is_full_or_not(ours: InPro
 
 def test_only_keys_that_are_still_there_are_drawn(ours: InProcess) -> None:
     values = ours.databases[0].values
-    sampler, chance = Sampler(random.Random(2).random), random.Random(3)
+    sampler, rng = Sampler(random.Random(2).random), random.Random(3)
     assert sampler.draw(values) is None
     keys = [b"key:%d" % number for number in range(500)]
     for key in keys:
@@ -33,10 +33,10 @@ def test_only_keys_that_are_still_there_are_drawn(ours: InProcess) -> None:
     while keys:
         for _ in range(5):
             assert sampler.draw(values) in keys
-            assert draw_key(values, chance.randrange) in keys
-        ours.run(b"DEL", keys.pop(chance.randrange(len(keys))))
+            assert draw_key(values, rng.randrange) in keys
+        ours.run(b"DEL", keys.pop(rng.randrange(len(keys))))
     assert sampler.draw(values) is None
-    assert draw_key(values, chance.randrange) is None
+    assert draw_key(values, rng.randrange) is None
 
 
 def test_a_slot_of_very_many_keys_is_drawn_from_at_both_ends(ours: InProcess) -> None:

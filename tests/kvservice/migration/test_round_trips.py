@@ -37,7 +37,7 @@ DURATION_AT = {b"HEXPIRE": 2, b"HPEXPIRE": 2, b"XCLAIM": 4, b"XAUTOCLAIM": 4}
 
 def random_calls(seed: int, *, are_replayed: bool) -> Iterator[Call]:
     """Yield writes in episodes, each with keys of its own and mostly the commands of one type."""
-    chance = Random(seed)
+    rng = Random(seed)
     left_out = WIPERS | (NOT_REPLAYED_EXACTLY if are_replayed else set())
     specs = {name: TABLE.find(name.encode()) for name in sorted(ARGUMENTS) if name not in left_out}
     writes = {name: spec for name, spec in specs.items() if spec.is_write or name == "xgroup"}
@@ -47,16 +47,16 @@ def random_calls(seed: int, *, are_replayed: bool) -> Iterator[Call]:
         (each.STORE, table) for each in FAMILIES.values() for table in (each.REDIS, getattr(each, "VALKEY", {}))
     ]
     for episode, (store, newer) in enumerate(families * 3):
-        group = TABLE.find(store(chance)[0]).group
+        group = TABLE.find(store(rng)[0]).group
         usual = [name for name, spec in writes.items() if spec.group == group] or generic
         for _ in range(100):
-            kind = chance.random()
+            kind = rng.random()
             if kind < 0.3:
-                call = store(chance)
+                call = store(rng)
             elif kind < 0.8 and newer:
-                call = call_of(chance.choice(sorted(newer)), chance, newer)
+                call = call_of(rng.choice(sorted(newer)), rng, newer)
             else:
-                call = call_of(chance.choice(usual if kind < 0.95 else generic), chance)
+                call = call_of(rng.choice(usual if kind < 0.95 else generic), rng)
             # The index overflows in Redis, which then changes the first element. Redan refuses it.
             overflows = call[0].lower() == b"lset" and b"%d" % -(2**63) in call
             # Redis 8.8 replicates an ENTRIESREAD above the number of entries as it is, and lowers it. 7.2 keeps it.

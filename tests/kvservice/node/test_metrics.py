@@ -71,8 +71,8 @@ def test_commands_are_counted_by_name_and_outcome(scraped: Scraped) -> None:
 
 
 def test_a_bucket_counts_exactly_the_latencies_below_its_bound(scraped: Scraped) -> None:
-    chance = random.Random(7)
-    latencies = [int(chance.lognormvariate(7, 3)) for _ in range(5000)] + [0, 15, 16, 17, 2**26 - 1, 2**26, 2**40]
+    rng = random.Random(7)
+    latencies = [int(rng.lognormvariate(7, 3)) for _ in range(5000)] + [0, 15, 16, 17, 2**26 - 1, 2**26, 2**40]
     for latency in latencies:
         scraped.lag.histogram[bucket_of(latency)] += 1
     buckets = [sample for sample in scraped.families()["redan_event_loop_lag_seconds"].samples if "le" in sample.labels]

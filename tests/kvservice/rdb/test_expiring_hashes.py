@@ -105,10 +105,10 @@ def test_below_level_3_every_type_gets_the_errors_of_the_last_release(version: i
 
 @each_type
 def test_a_damaged_payload_is_restored_or_refused(version: int, body: bytes) -> None:
-    ours, chance = InProcess(), random.Random(1)
+    ours, rng = InProcess(), random.Random(1)
     for _ in range(500):
-        at = chance.randrange(1, len(body))
-        damaged = body[:at] + chance.choice([b"", chance.randbytes(1) + body[at + 1 :], b"\xff" + body[at + 1 :]])
+        at = rng.randrange(1, len(body))
+        damaged = body[:at] + rng.choice([b"", rng.randbytes(1) + body[at + 1 :], b"\xff" + body[at + 1 :]])
         reply = ours.run(b"RESTORE", b"h", 0, payload(version, damaged), b"REPLACE")
         assert reply == OK or reply.text == f"ERR {BAD_FORMAT}".encode()
         assert not isinstance(ours.say("DUMP h"), ErrorReply)

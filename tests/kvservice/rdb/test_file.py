@@ -66,15 +66,15 @@ def saved(oracle: Oracle) -> bytes:
 
 def test_every_key_of_redis_is_found_with_its_payload(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvservice.migration.rdb_reader.PIECE_BYTES", 1 << 30)
-    chance = random.Random(1)
+    rng = random.Random(1)
     with Oracle() as oracle:
         oracle.send([[b"FUNCTION", b"LOAD", SOURCE], *(line.encode().split() for line in STREAM)])
         expected: dict[tuple[int, bytes], int | None] = {(0, b"stream"): None, (0, b"gone"): None}
         for number in range(60):
-            database, name = chance.choice([0, 3, 15]), b"k%d" % number
-            commands = chance.choice([generated(chance), [[b"SET", b"k", chance.randbytes(chance.randrange(50))]]])
+            database, name = rng.choice([0, 3, 15]), b"k%d" % number
+            commands = rng.choice([generated(rng), [[b"SET", b"k", rng.randbytes(rng.randrange(50))]]])
             oracle.send([[b"SELECT", b"%d" % database], *commands, [b"RENAME", b"k", name]])
-            due_ms = chance.choice([None, 4_000_000_000_000 + number])
+            due_ms = rng.choice([None, 4_000_000_000_000 + number])
             if due_ms is not None:
                 oracle.send([[b"PEXPIREAT", name, b"%d" % due_ms]])
             expected[database, name] = due_ms

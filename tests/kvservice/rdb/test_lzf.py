@@ -90,12 +90,12 @@ def test_a_text_that_would_be_longer_than_wanted_is_not_made(twin: Decompress) -
 
 @pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
 def test_strings_are_compressed_to_the_same_bytes_as_in_redis(oracle: Oracle) -> None:
-    chance = random.Random(9)
+    rng = random.Random(9)
     texts = [*TEXTS.values()]
     for _ in range(1500):
-        size = chance.randrange(21, chance.choice([24, 40, 80, 300, 3000]))
-        words = [chance.randbytes(chance.randrange(1, 9)) for _ in range(chance.choice([1, 2, 5, 30, 200]))]
-        texts.append(b"".join(chance.choices(words, k=size))[:size])
+        size = rng.randrange(21, rng.choice([24, 40, 80, 300, 3000]))
+        words = [rng.randbytes(rng.randrange(1, 9)) for _ in range(rng.choice([1, 2, 5, 30, 200]))]
+        texts.append(b"".join(rng.choices(words, k=size))[:size])
     replies = oracle.send([command for text in texts for command in ([b"SET", b"key", text], [b"DUMP", b"key"])])
     for text, reply in zip(texts, replies[1::2], strict=True):
         assert dumped(text, USUAL) == bulk_of(reply)

@@ -78,15 +78,15 @@ def test_patterns_match_as_those_of_lua_do(engines, monkeypatch):
     sources[b"lupa_patterns"] = sources[b"lupa_patterns"].replace(b"STEPS_MAX = 1e6", b"STEPS_MAX = -1")
     monkeypatch.setattr(engine_module, "_sources", lambda: sources)
     never_with_luas_matcher = engine_with("lupa")
-    chance = random.Random(1)
+    rng = random.Random(1)
     lua = in_plain_lua(SHOW + PATTERN_CALLS)
     source = SHOW + PATTERN_CALLS.replace("= ...", "= unpack(ARGV)")
     for _ in range(2500):
         texts = (
-            "".join(chance.choices("aaabb1 ().]-A\0\n\xe9", k=chance.randrange(9))),
-            "".join(chance.choices(PATTERN_PARTS, k=chance.randrange(5))),
-            "".join(chance.choices(["x", "%0", "%1", "%2", "%%", "%"], k=chance.randrange(3))),
-            chance.choice(["", "", "", "0", "1", "2", "-2", "2.7", "-1.5", "20", "-20"]),
+            "".join(rng.choices("aaabb1 ().]-A\0\n\xe9", k=rng.randrange(9))),
+            "".join(rng.choices(PATTERN_PARTS, k=rng.randrange(5))),
+            "".join(rng.choices(["x", "%0", "%1", "%2", "%%", "%"], k=rng.randrange(3))),
+            rng.choice(["", "", "", "0", "1", "2", "-2", "2.7", "-1.5", "20", "-20"]),
         )
         arguments = [text.encode("latin-1") for text in texts]
         expected = lua(*arguments)
@@ -144,48 +144,48 @@ NUMBERS = [
 ]  # fmt: skip
 
 
-def any_text(chance):
-    length = chance.choice([0, 1, 3, 3, 8, 8, 31, 32, 255, 256, 1500])
-    return "".join(chance.choices('abcdef "\\/\b\t\n\f\r\0\x01\x7f\xe9\u20ac\U0001f600', k=length))
+def any_text(rng):
+    length = rng.choice([0, 1, 3, 3, 8, 8, 31, 32, 255, 256, 1500])
+    return "".join(rng.choices('abcdef "\\/\b\t\n\f\r\0\x01\x7f\xe9\u20ac\U0001f600', k=length))
 
 
-def any_value(chance, depth=0):
-    kind = chance.randrange(7 if depth < 3 else 4)
+def any_value(rng, depth=0):
+    kind = rng.randrange(7 if depth < 3 else 4)
     if kind < 4:
-        return [any_text(chance), chance.choice(NUMBERS), chance.random(), chance.choice([None, True, False])][kind]
-    elements = [any_value(chance, depth + 1) for _ in range(chance.choice([0, 1, 2, 3, 5] if depth else [2, 15, 17]))]
-    return elements if kind == 4 else {any_text(chance)[:5]: each for each in elements}
+        return [any_text(rng), rng.choice(NUMBERS), rng.random(), rng.choice([None, True, False])][kind]
+    elements = [any_value(rng, depth + 1) for _ in range(rng.choice([0, 1, 2, 3, 5] if depth else [2, 15, 17]))]
+    return elements if kind == 4 else {any_text(rng)[:5]: each for each in elements}
 
 
-def damaged(chance, data, alphabet):
+def damaged(rng, data, alphabet):
     """Return the data, in half of the cases with a byte changed, added or removed."""
-    at = chance.randrange(len(data) + 1)
-    if chance.random() < 0.5:
+    at = rng.randrange(len(data) + 1)
+    if rng.random() < 0.5:
         return data
-    return data[:at] + bytes(chance.choices(alphabet, k=chance.randrange(2))) + data[at + chance.randrange(2) :]
+    return data[:at] + bytes(rng.choices(alphabet, k=rng.randrange(2))) + data[at + rng.randrange(2) :]
 
 
-def packed(chance, value):
+def packed(rng, value):
     """Encode as MessagePack, not always in the shortest form."""
     if value is None or isinstance(value, bool):
         return {None: b"\xc0", False: b"\xc2", True: b"\xc3"}[value]
     if isinstance(value, (int, float)):
-        tag = chance.choice([*range(0xCA, 0xD4), 0x05, 0xF0])
-        if tag == 0xCB and chance.random() < 0.8:
+        tag = rng.choice([*range(0xCA, 0xD4), 0x05, 0xF0])
+        if tag == 0xCB and rng.random() < 0.8:
             return struct.pack(">Bd", tag, value)
-        return bytes([tag]) + chance.randbytes({0xCA: 4, 0xCB: 8, 0x05: 0, 0xF0: 0}.get(tag, 1 << (tag & 3)))
+        return bytes([tag]) + rng.randbytes({0xCA: 4, 0xCB: 8, 0x05: 0, 0xF0: 0}.get(tag, 1 << (tag & 3)))
     if isinstance(value, str):
         body, short, tag = value.encode(), 0xA0, 0xDA
         length = len(body)
     elif isinstance(value, list):
-        body, short, tag, length = b"".join(packed(chance, each) for each in value), 0x90, 0xDC, len(value)
+        body, short, tag, length = b"".join(packed(rng, each) for each in value), 0x90, 0xDC, len(value)
     else:
-        body = b"".join(packed(chance, key or 1) + packed(chance, each) for key, each in value.items())
+        body = b"".join(packed(rng, key or 1) + packed(rng, each) for key, each in value.items())
         short, tag, length = 0x80, 0xDE, len(value)
     heads = [struct.pack(">BH", tag, length), struct.pack(">BI", tag + 1, length)]
     heads += [bytes([short + length])] if length < 16 else []
     heads += [bytes([0xD9, length])] if tag == 0xDA and length < 256 else []
-    return chance.choice(heads) + body
+    return rng.choice(heads) + body
 
 
 CODEC_CALLS = """
@@ -195,14 +195,14 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 
 
 def test_compiled_codecs_agree_with_those_in_lua(engines):
-    chance = random.Random(2)
+    rng = random.Random(2)
     decoded = 0
     for _ in range(400):
-        value = any_value(chance)
-        text = json.dumps(value, ensure_ascii=chance.random() < 0.5, indent=chance.choice([None, 1]))
+        value = any_value(rng)
+        text = json.dumps(value, ensure_ascii=rng.random() < 0.5, indent=rng.choice([None, 1]))
         for arguments in (
-            (b"json", damaged(chance, text.encode(), b'{}[],:"\\u0x1.eE+- tn\0')),
-            (b"msgpack", damaged(chance, packed(chance, value), range(256))),
+            (b"json", damaged(rng, text.encode(), b'{}[],:"\\u0x1.eE+- tn\0')),
+            (b"msgpack", damaged(rng, packed(rng, value), range(256))),
         ):
             compiled, in_lua = (evaluate(engine, SHOW + CODEC_CALLS, *arguments) for engine in engines)
             # Where damage has made a table a key, the order depends on its address.
@@ -236,17 +236,17 @@ def test_compiled_codecs_agree_on_unusual_values(engines, value):
     assert isinstance(compiled, list)
 
 
-def any_reply(chance, depth=0):
-    if depth > 2 or chance.random() < 0.5:
-        return chance.choice([
+def any_reply(rng, depth=0):
+    if depth > 2 or rng.random() < 0.5:
+        return rng.choice([
             b"", b"text", 0, -5, 2**63 - 1, 2**64, 1.5, float("inf"),
             Coordinate(0.1), True, False, None, NULL_ARRAY, OK,
             Status(b"PONG"), ErrorReply(RequestError("no")), Verbatim(b"text"),
         ])  # fmt: skip
-    elements = [any_reply(chance, depth + 1) for _ in range(chance.randrange(4))]
+    elements = [any_reply(rng, depth + 1) for _ in range(rng.randrange(4))]
     names = [b"name%d" % number for number in range(len(elements))]
     flat = [each for pair in zip(names, elements, strict=True) for each in pair]
-    return chance.choice(
+    return rng.choice(
         [elements, dict(zip(names, elements, strict=True)), SetReply(names), PairsReply(flat), MapReply(flat)]
     )
 
@@ -259,10 +259,10 @@ def exactly(reply):
 
 
 def test_replies_are_converted_alike_in_both_directions(engines):
-    chance = random.Random(3)
+    rng = random.Random(3)
     source = SHOW + "redis.setresp(ARGV[1] + 0) local reply = redis.pcall('X') return {show(reply), reply}"
     for _ in range(1500):
-        reply, protocol = any_reply(chance), chance.choice([b"2", b"3"])
+        reply, protocol = any_reply(rng), rng.choice([b"2", b"3"])
         compiled, with_lupa = (
             exactly(evaluate(engine, source, protocol, call=lambda *_, reply=reply: reply)) for engine in engines
         )
@@ -274,27 +274,27 @@ OPERANDS += ["2^63", "1e30", "1e300", "1/0", "0x12345678", "1e-42", "'12'"]
 
 
 def test_bit_operations_agree(engines):
-    chance = random.Random(4)
+    rng = random.Random(4)
     for name in ("band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "tobit", "bnot", "bswap", "tohex"):
-        calls = [f"bit.{name}({', '.join(chance.choices(OPERANDS, k=chance.choice([2, 2, 3])))})" for _ in range(150)]
+        calls = [f"bit.{name}({', '.join(rng.choices(OPERANDS, k=rng.choice([2, 2, 3])))})" for _ in range(150)]
         source = SHOW + "return {" + ", ".join(f"all({call})" for call in [*calls, "bit.tohex(-2)"]) + "}"
         compiled, in_lua = (evaluate(engine, source) for engine in engines)
         assert dict(zip(calls, compiled, strict=False)) == dict(zip(calls, in_lua, strict=False))
 
 
 def test_structures_agree(engines):
-    chance, packed_count = random.Random(5), 0
+    rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
     options += ["i9", "i0", "!4", "?"]
     for _ in range(3000):
-        chosen = chance.choices(options, k=chance.randrange(5))
+        chosen = rng.choices(options, k=rng.randrange(5))
         texts = ["'ab'", "'abcd'", "''", "'a\\0b'", "5"]
         letters = re.sub(r"[^a-zA-Z]|x", "", "".join(chosen))
-        values = [chance.choice(texts if letter in "sc" else [*OPERANDS, "2", "nil"]) for letter in letters]
-        data = chance.choice([chance.randbytes(chance.randrange(30)), bytes(chance.choices(b"\0\2\xff", k=30))])
+        values = [rng.choice(texts if letter in "sc" else [*OPERANDS, "2", "nil"]) for letter in letters]
+        data = rng.choice([rng.randbytes(rng.randrange(30)), bytes(rng.choices(b"\0\2\xff", k=30))])
         source = f"""{SHOW} local format = ARGV[1] return {{
           try(function() return all(struct.pack({", ".join(["format", *values])})) end),
-          try(function() return all(struct.unpack(format, ARGV[2], {chance.choice(["nil", "nil", 0, 2, 31, 99])})) end),
+          try(function() return all(struct.unpack(format, ARGV[2], {rng.choice(["nil", "nil", 0, 2, 31, 99])})) end),
         }}"""
         compiled, in_lua = (evaluate(engine, source, "".join(chosen).encode(), data) for engine in engines)
         assert compiled == in_lua, (source[len(SHOW) :], chosen, data)

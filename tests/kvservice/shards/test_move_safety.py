@@ -51,7 +51,7 @@ def test_an_answer_moves_with_the_slot_by_which_its_command_is_routed(line):
     first = source.do(*request)
     shards.plan({0: 1, SLOT: 1})
     shards.finish()
-    assert (len(source.machine.once), len(target.machine.once)) == (0, 1)
+    assert (len(source.machine.request_ids), len(target.machine.request_ids)) == (0, 1)
     target.say("SET {a}n 2")
     assert texts([target.do(*request)]) == texts([first])
     assert target.say("GET {a}n") == [b"2"]

@@ -212,9 +212,9 @@ def test_a_defect_while_a_parcel_is_encoded_loses_no_key_and_no_answer():
 
     with patch.object(parcels, "_frames_of_slot", fail_in_the_last_database), pytest.raises(KeyError):
         parcels.pack(source.machine.context, [SLOT], None, is_first=True)
-    assert (source.content(), source.machine.once.knows(b"id")) == (before, True)
+    assert (source.content(), source.machine.request_ids.knows(b"id")) == (before, True)
     shards.finish()
-    assert (target.content(), target.machine.once.knows(b"id")) == (before, True)
+    assert (target.content(), target.machine.request_ids.knows(b"id")) == (before, True)
 
 
 def test_a_large_slot_leaves_and_arrives_in_slices(monkeypatch):
@@ -328,11 +328,11 @@ def test_a_retry_after_the_move_gets_the_first_reply_also_if_it_came_before_prep
     source.do(*library)
     version, _type = source.do("REDAN.VERSION.GIVE", "a")
     target.do("REDAN.LIBRARY.KEEP", "#!lua name=stale", "stale", "g", "", "")
-    assert loaded_from(source.machine).once.answers() == source.machine.once.answers()
+    assert loaded_from(source.machine).request_ids.answers() == source.machine.request_ids.answers()
     shards.plan({SLOT: 1})
     shards.finish()
     assert [target.do(*request) for request in requests] == first == [1, 2, 3, [b"{a}l", b"x"]]
-    assert [answer.request_id for answer in source.machine.once.answers()] == [b"old", b"stays"]
+    assert [answer.request_id for answer in source.machine.request_ids.answers()] == [b"old", b"stays"]
     assert not len(source.machine.tables.of(VersionTable))
     assert target.do("REDAN.VERSION.GIVE", "a")[0] > version
     for table in (Libraries, Scripts):
@@ -429,7 +429,7 @@ def test_a_parcel_keeps_to_its_limits_unless_it_has_one_slot():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_counters_survive_changing_plans_and_calls_that_are_lost_repeated_and_late(seed):
-    chance, shards = Random(seed), Shards(3)
+    rng, shards = Random(seed), Shards(3)
     keys = [f"k{number}" for number in range(6)]
     counts, old_calls = dict.fromkeys(keys, 0), []
     shards[0].say(*[f"SET {{{key}}}padding {'x' * 5000}" for key in keys])
@@ -438,7 +438,7 @@ def test_counters_survive_changing_plans_and_calls_that_are_lost_repeated_and_la
 
     def badly(number, commands, answered):
         old_calls.append((number, commands))
-        roll = chance.random()
+        roll = rng.random()
         if roll < 0.7:
             shards.deliver(number, commands, answered)
             return
@@ -448,16 +448,16 @@ def test_counters_survive_changing_plans_and_calls_that_are_lost_repeated_and_la
 
     for step in range(150):
         if step % 30 == 0:
-            shards.plan({slot_of(key.encode()): chance.randrange(3) for key in keys})
+            shards.plan({slot_of(key.encode()): rng.randrange(3) for key in keys})
         shards.round(badly)
-        if old_calls and chance.random() < 0.4:
-            shards.deliver(*chance.choice(old_calls), lambda _replies: None)
-        if chance.random() < 0.1:
-            shard = chance.choice(shards)
+        if old_calls and rng.random() < 0.4:
+            shards.deliver(*rng.choice(old_calls), lambda _replies: None)
+        if rng.random() < 0.1:
+            shard = rng.choice(shards)
             shard.settle()
             shard.lead("n1", shard.node.term + 1, is_leader=True)
-        chance.choice(shards).node.now_ms += chance.randrange(20)
-        key = chance.choice(keys)
+        rng.choice(shards).node.now_ms += rng.randrange(20)
+        key = rng.choice(keys)
         owners = [shard for shard in shards if shard.settle() or shard.table.owns(slot_of(key.encode()))]
         assert len(owners) <= 1
         if owners and isinstance(reply := owners[0].do("REDAN.ONCE", step, "INCR", key), int):
@@ -465,7 +465,7 @@ def test_counters_survive_changing_plans_and_calls_that_are_lost_repeated_and_la
             assert reply == counts[key]
     shards.finish()
     assert sum(counts.values()) > 50
-    assert sum(len(shard.machine.once) for shard in shards) == sum(counts.values())
+    assert sum(len(shard.machine.request_ids) for shard in shards) == sum(counts.values())
     for key in keys:
         owner = shards[shards[0].table.plan.goal[slot_of(key.encode())]]
         assert owner.say(f"INCR {key}", f"STRLEN {{{key}}}padding") == [counts[key] + 1, 5000]

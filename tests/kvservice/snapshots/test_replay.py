@@ -97,7 +97,7 @@ async def test_a_snapshot_brings_back_all_that_is_replicated() -> None:
     machine = new_machine()
     await recovery.load_snapshot(SNAPSHOTS, disk, machine, 1)
     assert machine.configuration == b"members"
-    assert machine.once.answers() == ours.once.answers() != []
+    assert machine.request_ids.answers() == ours.request_ids.answers() != []
     assert machine.digests.value == ours.digests.value
     for one in (ours, machine):
         one.begin_entry(12, 2, 9_000, payload)

@@ -66,8 +66,8 @@ class Entries:
     def __init__(self, machine, seed):
         self.machine = machine
         self._draft = Draft(machine, machine.new_context())
-        self.chance = Random(seed)
-        self.pick = self.chance.choice
+        self.rng = Random(seed)
+        self.pick = self.rng.choice
         self._count = 0
         self._watches = [b"n1/1/0"]
         self._waits = [b"n1/1/0"]
@@ -84,14 +84,14 @@ class Entries:
 
     def entry(self):
         """Return the commands of the next entry."""
-        commands = [self._command() for _ in range(self.chance.randint(0, 5))]
-        if self.chance.random() < 0.15:
+        commands = [self._command() for _ in range(self.rng.randint(0, 5))]
+        if self.rng.random() < 0.15:
             commands.insert(0, [b"SELECT", b"1"])
         return [self._that_succeeds(next(self._in_turn)), *commands]
 
     def _that_succeeds(self, name):
         """Return a call of a client's command that does not fail on the present state, if its pool has one."""
-        for call in self.chance.sample(whole_pool_of(name), TRIES):
+        for call in self.rng.sample(whole_pool_of(name), TRIES):
             with suppress(RequestError):
                 spec = TABLE.spec_for(call)
                 if spec.name in LOGGED and self.succeeds(spec, call):
@@ -116,15 +116,15 @@ class Entries:
             if _is_named(call, name)
         ]
         for kind in EVERY_STORE:
-            filling = [call for call in self.chance.sample(stores(kind), 12) if TABLE.may_write(call)]
+            filling = [call for call in self.rng.sample(stores(kind), 12) if TABLE.may_write(call)]
             yield [[b"FLUSHALL"], *filling, *map(words, VALUES), self._library()], calls
 
     def _command(self):
-        return self.makers[self.pick(self._names)]() if self.chance.random() < 0.5 else self.of_a_client()
+        return self.makers[self.pick(self._names)]() if self.rng.random() < 0.5 else self.of_a_client()
 
     def of_a_client(self):
         while True:
-            roll = self.chance.random()
+            roll = self.rng.random()
             if roll < 0.5:
                 call = self._meeting_others()
             elif roll < 0.6:
@@ -197,7 +197,7 @@ class Entries:
         sent = []
 
         def made():
-            if not sent or self.chance.random() < 0.7:
+            if not sent or self.rng.random() < 0.7:
                 sent.append([name, b"id" + self._unique(), *make()])
             return self._recent(sent)
 

@@ -33,8 +33,8 @@ class ShardEntries:
     """Commands for the machine of shard ``seed % 2``, which the caller applies as they come."""
 
     def __init__(self, machine, seed):
-        self.chance = Random(seed)
-        self.pick = self.chance.choice
+        self.rng = Random(seed)
+        self.pick = self.rng.choice
         self._number = seed % 2
         self._other = Machine(TABLE, len(machine.databases), Random)
         self._machines = [self._other, machine] if self._number else [machine, self._other]
@@ -64,7 +64,7 @@ class ShardEntries:
 
     def _planning(self, ours, theirs):
         plan = ours.plan
-        if plan.is_done and self.chance.random() < 0.3:
+        if plan.is_done and self.rng.random() < 0.3:
             return encoded(HOLD, plan.goal_version, "import", self.pick([0, 50]))
         if plan.is_done:
             goal = bytearray(SLOTS)

@@ -22,8 +22,8 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
     """Run some calls of a command on some values; return what was answered, and a digest of what is left."""
     machine = Bench().machine
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
-    chance = Random(name)
-    commands = chance.sample(stores(), STORES) + chance.sample(whole_pool_of(name), CALLS)
+    rng = Random(name)
+    commands = rng.sample(stores(), STORES) + rng.sample(whole_pool_of(name), CALLS)
     replies = []
     for index, command in enumerate(commands, 1):
         try:

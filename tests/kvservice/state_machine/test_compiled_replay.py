@@ -33,7 +33,7 @@ def replayed(observed, stamp_ms, commands):
     return {
         "told": told,
         "keys": [keys_of(database) for database in machine.databases],
-        "answers": machine.once.answers(),
+        "answers": machine.request_ids.answers(),
         "digest": (machine.digests.value, machine.tables.digest),
         **{form.name: [*machine.tables.of(table).records()] for table, form in TABLE_FORMATS.items()},
     }

@@ -75,15 +75,15 @@ class Replica:
         return self.machine.digests.value
 
 
-def some_commands(chance: random.Random) -> list[list[bytes]]:
+def some_commands(rng: random.Random) -> list[list[bytes]]:
     commands: list[list[bytes]] = []
-    for _ in range(chance.randrange(4)):
-        line = chance.choice(LINES)
-        key, other = chance.choice(KEYS).decode(), chance.choice(KEYS).decode()
-        words = line.format(k=key, j=other, n=chance.randrange(50), ms=chance.randrange(1, 9_000))
+    for _ in range(rng.randrange(4)):
+        line = rng.choice(LINES)
+        key, other = rng.choice(KEYS).decode(), rng.choice(KEYS).decode()
+        words = line.format(k=key, j=other, n=rng.randrange(50), ms=rng.randrange(1, 9_000))
         commands.append(words.encode().split())
-    if commands and chance.random() < 0.2:
-        commands.insert(0, [b"SELECT", b"%d" % chance.randrange(DATABASES)])
+    if commands and rng.random() < 0.2:
+        commands.insert(0, [b"SELECT", b"%d" % rng.randrange(DATABASES)])
     return commands
 
 
@@ -100,21 +100,21 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_nodes_agree_however_they_came_by_their_state(seed: int, small_bounds: None) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     proposer, follower, late = Replica(), Replica(), Replica()
     stamp_ms = START_MS
     for index in range(1, 400):
-        stamp_ms += chance.choice((0, 1, 200, 700))
-        commands = some_commands(chance)
+        stamp_ms += rng.choice((0, 1, 200, 700))
+        commands = some_commands(rng)
         payload = encode_commands(commands) if commands else b""
         proposer.apply_own(index, stamp_ms, commands, payload)
         for replica in (follower, late):
             replica.apply(index, stamp_ms, payload)
         proposer.expire(1000)
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             late.expire(3)
-        if chance.random() < 0.05:
-            late = chance.choice((proposer, follower)).copy()
+        if rng.random() < 0.05:
+            late = rng.choice((proposer, follower)).copy()
         assert proposer.digest == follower.digest == late.digest, f"entry {index}: {commands}"
     newest = proposer.machine.digests.checkpoint()
     assert newest is not None

@@ -55,7 +55,7 @@ def exact_state(machine):
     return {
         "databases": databases,
         "tables": [[*machine.tables.of(table).records()] for table in TABLE_FORMATS],
-        "answers": machine.once.answers(),
+        "answers": machine.request_ids.answers(),
         "digests": (machine.digests.state(), machine.tables.digest),
         "time": (machine.clock.stamp_ms, machine.clock.now_ms),
         "ready": ([*waits.ready], [*waits.lost_keys]),
@@ -110,37 +110,37 @@ def apply_entry(observed, stamp_ms, payload, apply):
 def run_seed(seed):
     """Alternate ordinary entries and drafts on a leader, beside a follower; return what the drafts have covered."""
     leader, follower = Observed(new_machine()), Observed(new_machine())
-    machine, chance, covered = leader.machine, Random(seed), Counter()
+    machine, rng, covered = leader.machine, Random(seed), Counter()
     entries, draft, stamp_ms = Entries(machine, seed), Draft(machine, machine.new_context()), START_MS
     for _ in range(ROUNDS):
-        stamp_ms += chance.randrange(200)
+        stamp_ms += rng.randrange(200)
         # Keyspace events make the leader replay. In most rounds they are off, so that the journal is redone.
         ordinary = entries.entry()
-        if chance.random() < 0.7:
+        if rng.random() < 0.7:
             ordinary += [words("REDAN.UNWATCHED"), [b"REDAN.SETTINGS", b"notify-keyspace-events", b""]]
         assert leader.apply(stamp_ms, ordinary)[1] == follower.apply(stamp_ms, ordinary)[1]
-        commands = entries.entry()[: chance.choice([1, 1, 2, 9])]
+        commands = entries.entry()[: rng.choice([1, 1, 2, 9])]
         commands = [args for args in commands if not args[0].startswith(b"REDAN.") or args[0] in BESIDE_SCRIPTS]
-        commands.append(chance.choice(whole_pool_of(chance.choice(READS))))
-        stamp_ms += chance.randrange(200)
+        commands.append(rng.choice(whole_pool_of(rng.choice(READS))))
+        stamp_ms += rng.randrange(200)
         before = exact_state(machine)
-        draft.begin(stamp_ms, follows_watches=chance.random() < 0.3)
+        draft.begin(stamp_ms, follows_watches=rng.random() < 0.3)
         with draft.open():
             logged = run_on(draft, commands)
             check_accounting(machine)
         assert exact_state(machine) == before, commands
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             more = entries.entry()[:1] + [entries.of_a_client() for _ in range(3)]
             with draft.open():
                 count = len(draft.writes)
                 run_on(draft, more)
-                if chance.random() < 0.5:
+                if rng.random() < 0.5:
                     draft.rewind(count)
             assert exact_state(machine) == before, commands
         assert not leader.told
         entry = draft.finish()
         covered.update(f"undone {name}" for name in logged)
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             for db in machine.databases:
                 db.remove_due(machine.notifications.local_expiry_until_ms, 100)
         while free_slice(machine.databases, 1000):
@@ -188,7 +188,7 @@ def test_every_write_is_undone_exactly_and_redone_like_its_replay(name):
     for filling, calls in entries.calls_of(name):
         for each in (leader, follower):
             each.apply(START_MS, filling)
-        tried = entries.chance.sample(calls, min(len(calls), 30))
+        tried = entries.rng.sample(calls, min(len(calls), 30))
         succeeding = (args for args in calls[:2] + tried if entries.succeeds(spec, args))
         successes += sum(undo_and_redo(leader, follower, args) for args in islice(succeeding, 2))
         undo_and_redo(leader, follower, tried[0])
@@ -222,7 +222,7 @@ def test_a_command_that_is_paused_half_way_is_hidden_and_can_be_dropped_or_finis
 
 @pytest.mark.parametrize("seed", range(5))
 def test_flushes_and_swaps_in_any_order_are_undone_and_put_back(seed):
-    leader, twin, chance = Observed(new_machine()), Observed(new_machine()), Random(seed)
+    leader, twin, rng = Observed(new_machine()), Observed(new_machine()), Random(seed)
     for each in (leader, twin):
         each.apply(START_MS, [words(line) for line in ("RPUSH l a", "SET k 1 PX 900", "SELECT 1", "RPUSH l b")])
     machine = leader.machine
@@ -230,7 +230,7 @@ def test_flushes_and_swaps_in_any_order_are_undone_and_put_back(seed):
     draft.begin(START_MS, follows_watches=False)
     lines = ["FLUSHDB", "SWAPDB 0 1", "SWAPDB 0 1", "RPUSH l c", "RPUSH l d", "SET k 2 PX 500", "MOVE l 1", "DEL k"]
     for _ in range(15):
-        commands = [words(line) for line in chance.choices(lines, k=3)]
+        commands = [words(line) for line in rng.choices(lines, k=3)]
         twin.apply(START_MS, commands)
         with draft.open():
             run_on(draft, commands)

@@ -34,13 +34,13 @@ class Saver:
         self.kept.setdefault(slot, dict(self.db.values[slot]))
 
 
-def some_key(chance: random.Random) -> bytes:
-    return chance.choice(
+def some_key(rng: random.Random) -> bytes:
+    return rng.choice(
         [
-            b"k%d" % chance.randrange(3000),
-            b"{t}%d" % chance.randrange(9000),
-            b"{t}%d" % chance.randrange(9000),
-            b"{}a%d" % chance.randrange(9),
+            b"k%d" % rng.randrange(3000),
+            b"{t}%d" % rng.randrange(9000),
+            b"{t}%d" % rng.randrange(9000),
+            b"{}a%d" % rng.randrange(9),
             b"a{b}c",
             b"a{b",
             b"a}b{c}",
@@ -50,8 +50,8 @@ def some_key(chance: random.Random) -> bytes:
     )
 
 
-def some_text(chance: random.Random) -> bytes:
-    return chance.choice([chance.choice(TEXTS), b"x" * chance.randrange(90), b"%d" % chance.getrandbits(62)])
+def some_text(rng: random.Random) -> bytes:
+    return rng.choice([rng.choice(TEXTS), b"x" * rng.randrange(90), b"%d" % rng.getrandbits(62)])
 
 
 def set_each(db: Database, commands: list[list[bytes]]) -> None:
@@ -73,12 +73,12 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("way", ["replay", "set_all"])
 def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way: str) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
     ours, twin = machine.databases[0], Database(0, machine.clock)
     for turn in range(500):
-        commands = [[b"SET", some_key(chance), some_text(chance)] for _ in range(chance.randrange(1, 150))]
+        commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(rng.randrange(1, 150))]
         if turn % 20 == 0:
             for db in (ours, twin):
                 for _name, key, _text in commands[:5]:
@@ -101,21 +101,21 @@ def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way
 
 @pytest.mark.parametrize("seed", range(3))
 def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_twin(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
     ours, twin = Database(0, clock), Database(0, clock)
     for turn in range(12):
         clock.now_ms = clock.stamp_ms = 1000 + turn
-        commands = [[b"SET", some_key(chance), some_text(chance)] for _ in range(1000)]
-        due = {key: clock.now_ms + chance.choice([20, 10**6, 10**9]) for _name, key, _text in commands[::3]}
+        commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(1000)]
+        due = {key: clock.now_ms + rng.choice([20, 10**6, 10**9]) for _name, key, _text in commands[::3]}
         ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
         for db in (ours, twin):
             set_each(db, commands)
             for key, deadline_ms in due.items():
                 db.set_expiry(key, deadline_ms)
             db.put(b"k1", bytearray(b"grown"))
-        keys = [some_key(chance) for _ in range(chance.choice([3, 3000]))]
+        keys = [some_key(rng) for _ in range(rng.choice([3, 3000]))]
         if turn % 2:
             assert plain.delete_all(ours, keys) == twin.delete_all(keys)
         else:
@@ -157,7 +157,7 @@ def test_who_watches_some_keys_is_told_of_these_and_costs_the_others_no_call() -
 
 
 def test_slots_are_those_of_the_twin() -> None:
-    chance = random.Random(2)
+    rng = random.Random(2)
     for _ in range(2000):
-        key = bytes(chance.choices(b"ab{}\0\xff", k=chance.randrange(12)))
+        key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))
         assert plain.slot_of(key) == slot_of(key)

@@ -32,16 +32,16 @@ def test_everything_that_is_replicated_is_taken_over() -> None:
     ours = machine_with("SET old 1", "SET older 2 EX 5")
     fresh = machine_with("SET a 1", "SET b 2 EX 9", "REDAN.ONCE id INCR a")
     fresh.configuration = b"members"
-    digest, answers = fresh.digests.value, fresh.once.answers()
+    digest, answers = fresh.digests.value, fresh.request_ids.answers()
     context = ours.context
     ours.replace_by(fresh)
     assert (ours.index, ours.term, ours.clock.stamp_ms) == (3, 3, START_MS + 3)
     assert dict(ours.databases[0].items()) == {b"a": 2, b"b": 2}
     assert ours.databases[0].expiry_count == 1
     assert ours.configuration == b"members"
-    assert (ours.digests.value, ours.once.answers()) == (digest, answers)
+    assert (ours.digests.value, ours.request_ids.answers()) == (digest, answers)
     assert ours.context is context
-    assert context.once is ours.once
+    assert context.request_ids is ours.request_ids
     apply(ours, 4, "REDAN.ONCE id INCR a")
     assert ours.databases[0].get(b"a") == 2, "the request was answered before"
 

@@ -90,7 +90,7 @@ def calls_of(spec):
 
 
 def state_of(machine):
-    return [dict(db.items()) for db in machine.databases], machine.key_changes, machine.once.digest
+    return [dict(db.items()) for db in machine.databases], machine.key_changes, machine.request_ids.digest
 
 
 def follower(*, is_compiled):
@@ -136,29 +136,29 @@ def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
     assert_followers_agree(bench)
 
 
-def some_input(chance, specs):
+def some_input(rng, specs):
     """Return a command or transaction that the front knows. Every argument looks like a key."""
 
     def command():
-        spec = chance.choice(specs[:3] if chance.random() < 0.3 else specs)
-        count = min(spec.arity_max, spec.arity_min + chance.choice([0, 0, 1, 2]))
-        keys = chance.choice([[b"{1}", b"1"], [b"{away}"], [b"1", b"2", b"{away}"]])
-        return [spec.name.upper().encode(), *[chance.choice(keys) for _ in range(count - 1)]]
+        spec = rng.choice(specs[:3] if rng.random() < 0.3 else specs)
+        count = min(spec.arity_max, spec.arity_min + rng.choice([0, 0, 1, 2]))
+        keys = rng.choice([[b"{1}", b"1"], [b"{away}"], [b"1", b"2", b"{away}"]])
+        return [spec.name.upper().encode(), *[rng.choice(keys) for _ in range(count - 1)]]
 
-    return [command()] if chance.random() < 0.7 else [[b"MULTI"], command(), command(), [b"EXEC"]]
+    return [command()] if rng.random() < 0.7 else [[b"MULTI"], command(), command(), [b"EXEC"]]
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
 def test_the_compiled_front_refuses_what_python_refuses(is_late):
     nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
-    clients, chance = [node.connect() for node in nodes], Random(1)
-    specs = nodes[0].bench.replica.runner.groups.specs
+    clients, rng = [node.connect() for node in nodes], Random(1)
+    specs = nodes[0].bench.replica.runner.command_batches.specs
     specs = [spec for spec in specs if spec.needs_leader and spec.blocking is None and "rand" not in spec.name]
     for node in nodes:
         prepare(node.bench).node.reads_at_once = not is_late
     for _ in range(1500):
-        commands, replies = some_input(chance, specs), []
+        commands, replies = some_input(rng, specs), []
         for node, client in zip(nodes, clients, strict=True):
             shards = node.bench.machine.shards
             owned, shards.owned = shards.owned, None if is_late else shards.owned
@@ -306,9 +306,9 @@ def test_the_leader_expires_and_evicts_keys_of_many_slots_at_once(bench):
 def test_a_range_has_a_slot_only_if_all_of_its_keys_have_it(bench):
     letters = [b"", b"\0", b"a", b"{", b"|", b"}", b"~"]
     keys = sorted({a + b + c + d for a in letters for b in letters for c in letters for d in letters})
-    chance = Random(1)
+    rng = Random(1)
     for first in keys:
-        for end in first + b"\0", first + b"a", first[:2] + b"~", first[:3] + b"~", chance.choice(keys):
+        for end in first + b"\0", first + b"a", first[:2] + b"~", first[:3] + b"~", rng.choice(keys):
             if (slot := slot_of_range(first, end)) is not None and first < end:
                 assert {slot_of(key) for key in keys[keys.index(first) :][:60] if key < end} == {slot}, (first, end)
     assert slot_of_range(b"u:{a}", b"u:{a~") == slot_of(b"a")

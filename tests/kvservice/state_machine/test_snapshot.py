@@ -143,9 +143,9 @@ def test_writes_between_slices_do_not_change_what_is_saved(
     del ours.databases[3:]
     # Names of neighbouring slots, so that a walk meets some before and some after they are changed.
     names = [b"{%d}k%d" % (number % 11, number) for number in range(16)]
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(40):
-        line, a, b = chance.choice(LINES[:12]), chance.randrange(16), chance.randrange(16)
+        line, a, b = rng.choice(LINES[:12]), rng.randrange(16), rng.randrange(16)
         write(ours, None, line.format(a=names[a].decode(), b=names[b].decode()))
     ours.say("SELECT 0")
     started_ms = ours.clock.stamp_ms

@@ -64,7 +64,7 @@ class Observed:
             "replies": encode_resp3(replies),
             "told": told,
             "keys": [keys_of(database) for database in machine.databases],
-            "answers": machine.once.answers(),
+            "answers": machine.request_ids.answers(),
             "digest": (machine.digests.value, machine.tables.digest),
             **tables,
         }

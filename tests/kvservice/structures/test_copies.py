@@ -22,17 +22,17 @@ def free(value) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     versions = [(SharedList(), [])]
     for _ in range(300):
-        ours, model = chance.choice(versions)
-        where = chance.choice(["front", "back", "middle"])
-        action = chance.choice(["insert", "insert", "insert", "delete", "delete", "assign"])
-        for _ in range(chance.choice([1, 5, 130, 700])):
+        ours, model = rng.choice(versions)
+        where = rng.choice(["front", "back", "middle"])
+        action = rng.choice(["insert", "insert", "insert", "delete", "delete", "assign"])
+        for _ in range(rng.choice([1, 5, 130, 700])):
             last = len(model) - (action != "insert")
             if last < 0:
                 break
-            at = {"front": 0, "back": last, "middle": chance.randint(0, last)}[where]
+            at = {"front": 0, "back": last, "middle": rng.randint(0, last)}[where]
             item = object()
             for each in (ours, model):
                 if action == "insert":
@@ -41,35 +41,35 @@ def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
                     del each[at]
                 else:
                     each[at] = item
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             versions.append((ours.copy(), model.copy()))
         if len(versions) > 4:
-            free(versions.pop(chance.randrange(5))[0])
+            free(versions.pop(rng.randrange(5))[0])
         assert all(list(each) == its_model for each, its_model in versions)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
-    chance = Random(seed)
-    texts = [b"%d" % number * chance.choice([1, 1, 1, 200]) for number in range(30_000)]
+    rng = Random(seed)
+    texts = [b"%d" % number * rng.choice([1, 1, 1, 200]) for number in range(30_000)]
     versions = [(List(), texts.copy())]
     versions[0][0].extend(texts)
     for _ in range(40):
-        ours, model = chance.choice(versions)
+        ours, model = rng.choice(versions)
         versions.append((ours.copy(), model.copy()))
-        count, is_left = chance.choice([1, 100, 9000]), chance.random() < 0.5
+        count, is_left = rng.choice([1, 100, 9000]), rng.random() < 0.5
         ours.push(texts[:count], 0, is_left)
         model[:] = texts[:count][::-1] + model if is_left else model + texts[:count]
-        for at in [chance.randrange(len(model)) for _ in range(20)]:
+        for at in [rng.randrange(len(model)) for _ in range(20)]:
             ours.insert(at, b"inserted")
             model.insert(at, b"inserted")
-        first = chance.randrange(len(model) - 300)
+        first = rng.randrange(len(model) - 300)
         ours.remove_at(list(range(first, first + 300)))
         del model[first : first + 300]
         ours.drop(count, not is_left)
         model[:] = model[:-count] if is_left else model[count:]
         if len(versions) > 3:
-            free(versions.pop(chance.randrange(4))[0])
+            free(versions.pop(rng.randrange(4))[0])
         assert all(each.items() == its_model for each, its_model in versions)
     expected = fallback.List()
     expected.extend(versions[0][1])
@@ -77,20 +77,20 @@ def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
 
 
 def test_a_large_sorted_set_and_its_copies_do_what_the_fallback_does() -> None:
-    chance = Random(1)
+    rng = Random(1)
     versions = [(SortedSet(), fallback.SortedSet())]
     for each in versions[0]:
         each.extend([(b"%d" % number, float(number % 999)) for number in range(12_000)])
     for _ in range(12):
-        pair = chance.choice(versions)
+        pair = rng.choice(versions)
         versions.append((pair[0].copy(), pair[1].copy()))
-        members = [b"%d" % chance.randrange(20_000) for _ in range(chance.choice([1, 4000]))]
-        is_removal = chance.random() < 0.5
+        members = [b"%d" % rng.randrange(20_000) for _ in range(rng.choice([1, 4000]))]
+        is_removal = rng.random() < 0.5
         for each in pair:
             for member in members:
                 each.remove(member) if is_removal else each.put(member, 0.5)
         if len(versions) > 3:
-            free(versions.pop(chance.randrange(4))[0])
+            free(versions.pop(rng.randrange(4))[0])
         for ours, model in versions:
             assert (ours.items(), ours.digest()) == (model.items(), model.digest())
             assert ours.range(0, ALL) == model.range(0, ALL)
@@ -168,17 +168,17 @@ def test_groups_and_consumers_of_a_copied_stream_are_its_own() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_digest_of_pending_entries_follows_their_changes(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     ours, model = DigestedIdMap(), {}
     for step in range(30_000):
-        number, delivery = chance.randrange(9000), Delivery(b"a'\xff", step, 1)
-        if chance.random() < 0.3:
+        number, delivery = rng.randrange(9000), Delivery(b"a'\xff", step, 1)
+        if rng.random() < 0.3:
             assert ours.pop(number) == model.pop(number, None)
         else:
             ours.put(number, delivery)
             model[number] = delivery
         if step % 1500 == 0:
-            ours.pop_all(gone := sorted(chance.sample(list(model), len(model) // 20)))
+            ours.pop_all(gone := sorted(rng.sample(list(model), len(model) // 20)))
             model = {number: model[number] for number in model.keys() - gone}
             ours = ours.copy()
         if step % 4000 == 3999:

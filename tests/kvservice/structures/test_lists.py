@@ -23,15 +23,15 @@ TEXTS = [
 @pytest.mark.parametrize("module", BOTH, ids=lambda module: module.__name__)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_list_stays_like_a_plain_one(module: ModuleType, seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     texts = TEXTS if seed % 2 else TEXTS[:4]
     ours, plain = module.List(), list[bytes]()
     copies = []
     for step in range(200):
-        left, count = chance.random() < 0.5, chance.choice([0, 1, 2, 5, 70, 700])
-        roll = chance.randrange(8)
+        left, count = rng.random() < 0.5, rng.choice([0, 1, 2, 5, 70, 700])
+        roll = rng.randrange(8)
         if roll < 3:
-            some = chance.choices(texts, k=count)
+            some = rng.choices(texts, k=count)
             ours.push(some, 0, left)
             plain = some[::-1] + plain if left else plain + some
         elif roll == 3:
@@ -42,7 +42,7 @@ def test_a_list_stays_like_a_plain_one(module: ModuleType, seed: int) -> None:
             ours.drop(count, left)
             plain = plain[count:] if left else plain[: max(0, len(plain) - count)]
         elif roll == 5:
-            text, reach = chance.choice(texts), chance.choice([0, 3, 100, 100_000])
+            text, reach = rng.choice(texts), rng.choice([0, 3, 100, 100_000])
             places = [at for at, other in enumerate(plain) if other == text]
             near = [at for at in places if at < reach] if left else [at for at in places if at >= len(plain) - reach]
             found = ours.find(text, count, reach, left)
@@ -50,7 +50,7 @@ def test_a_list_stays_like_a_plain_one(module: ModuleType, seed: int) -> None:
             ours.remove_at(sorted(found))
             plain = [other for at, other in enumerate(plain) if at not in found]
         elif roll == 6:
-            at = chance.randint(0, len(plain))
+            at = rng.randint(0, len(plain))
             ours.insert(at, texts[0])
             plain.insert(at, texts[0])
         elif step % 5 == 0:

@@ -10,46 +10,46 @@ from kvservice.structures import sorted_keys
 from kvservice.structures.sorted_keys import SortedKeys
 
 
-def check(ours: SortedKeys, model: set[bytes], chance: random.Random) -> None:
+def check(ours: SortedKeys, model: set[bytes], rng: random.Random) -> None:
     """Compare everything, and some ranges from both ends."""
     whole = sorted(model)
     assert [key for block in ours.blocks for key in block] == whole
     assert all(0 < len(block) <= sorted_keys.BLOCK_KEYS_MAX for block in ours.blocks)
     assert len(ours.blocks) <= 1 + 4 * len(whole) // sorted_keys.BLOCK_KEYS_MAX * 2 + 1, "blocks are not left empty"
     for _ in range(5):
-        first, end = some_key(chance), chance.choice([None, some_key(chance)])
-        count = chance.choice([1, 3, 10_000])
+        first, end = some_key(rng), rng.choice([None, some_key(rng)])
+        count = rng.choice([1, 3, 10_000])
         inside = [key for key in whole if first <= key and (end is None or key < end)]
         assert ours.from_first(first, end, count) == inside[:count]
         assert ours.from_last(first, end, count) == inside[::-1][:count]
 
 
-def some_key(chance: random.Random) -> bytes:
-    return chance.choice([b"", b"\xff", b"%d" % chance.randrange(900), b"%d\x00" % chance.randrange(900)])
+def some_key(rng: random.Random) -> bytes:
+    return rng.choice([b"", b"\xff", b"%d" % rng.randrange(900), b"%d\x00" % rng.randrange(900)])
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_they_are_those_of_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MAX", 8)
     monkeypatch.setattr(sorted_keys, "BLOCK_KEYS_MIN", 2)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     ours, model = SortedKeys(), set[bytes]()
     for turn in range(60):
         grows = turn % 20 < 10
-        for _ in range(chance.randrange(40)):
-            key = some_key(chance)
-            if chance.random() < (0.8 if grows else 0.2):
+        for _ in range(rng.randrange(40)):
+            key = some_key(rng)
+            if rng.random() < (0.8 if grows else 0.2):
                 ours.add(key)
                 model.add(key)
             else:
                 ours.discard(key)
                 model.discard(key)
         if turn % 7 == 0:
-            start = chance.randrange(900)
-            gone = [key for key in sorted(model) if key >= b"%d" % start][: chance.randrange(60)]
+            start = rng.randrange(900)
+            gone = [key for key in sorted(model) if key >= b"%d" % start][: rng.randrange(60)]
             ours.discard_all(gone)
             model.difference_update(gone)
-        check(ours, model, chance)
+        check(ours, model, rng)
 
 
 def test_the_objects_are_those_that_were_given() -> None:

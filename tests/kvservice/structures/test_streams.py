@@ -15,29 +15,29 @@ from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_o
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_map_of_numbers_does_what_a_dict_does(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     ours: IdMap[int] = IdMap()
     model: dict[int, int] = {}
     copies = []
     for _ in range(8000):
-        number = chance.randrange(2000)
-        match chance.randrange(12):
+        number = rng.randrange(2000)
+        match rng.randrange(12):
             case 0 | 1 | 2 | 3 | 4 | 5:
                 assert ours.put(number, number * 2) == (number not in model)
                 model[number] = number * 2
             case 6 | 7 | 8 | 9:
                 assert ours.pop(number) == model.pop(number, None)
             case 10:
-                count = chance.randrange(100)
+                count = rng.randrange(100)
                 ours.drop_first(count)
                 for each in sorted(model)[:count]:
                     del model[each]
             case _:
-                last, count = number + chance.randrange(500), chance.randrange(1, 300)
+                last, count = number + rng.randrange(500), rng.randrange(1, 300)
                 wanted = [(each, model[each]) for each in sorted(model) if number <= each <= last]
                 assert ours.between(number, last, count) == wanted[:count]
                 assert ours.between_reversed(last, number, count) == wanted[::-1][:count]
-                position = chance.randrange(len(model) + 1)
+                position = rng.randrange(len(model) + 1)
                 assert ours.items(position, count) == sorted(model.items())[position : position + count]
                 if len(copies) < 20:
                     copies.append((ours.copy(), sorted(model.items())))
@@ -136,17 +136,17 @@ def released_digest(stream):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_compressed_nodes_hold_the_same_entries_and_are_counted(seed):
-    chance, stream, model, copies = Random(seed), Stream(), {}, []
+    rng, stream, model, copies = Random(seed), Stream(), {}, []
     for step in range(1, 9000):
-        draw = chance.random()
+        draw = rng.random()
         if draw < 0.85 or not model:
-            model[step << 64] = [b"job", chance.randbytes(chance.choice([2, 2, 300]) if step > 6000 else 2)]
+            model[step << 64] = [b"job", rng.randbytes(rng.choice([2, 2, 300]) if step > 6000 else 2)]
             stream.add(step << 64, model[step << 64], 20)
         elif draw < 0.99:
-            entry_id = chance.randrange(step) << 64
+            entry_id = rng.randrange(step) << 64
             assert stream.remove(entry_id) == (model.pop(entry_id, None) is not None)
         else:
-            stream.drop_first(count := chance.randrange(50))
+            stream.drop_first(count := rng.randrange(50))
             model = dict(list(model.items())[count:])
         if step % 500 == 0:
             nodes = stream.entries.nodes()

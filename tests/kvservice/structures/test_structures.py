@@ -83,11 +83,11 @@ class Rows:
         return [(key, self.values[key]) for key in self.keys]
 
 
-def some_value(chance: Random, name: str) -> tuple[Any, ...]:
+def some_value(rng: Random, name: str) -> tuple[Any, ...]:
     """Return what ``put`` takes besides the member."""
     if name == "SortedSet":
-        return (chance.choice(SCORES),)
-    return (chance.choice(TEXTS[:50]),) if name == "Hash" else ()
+        return (rng.choice(SCORES),)
+    return (rng.choice(TEXTS[:50]),) if name == "Hash" else ()
 
 
 def some_items(name: str, count: int) -> list[Any]:
@@ -118,13 +118,13 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
 @pytest.mark.parametrize("size", [3, 20, 140, 700])
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_tables_do_what_the_model_does_and_copies_stay_as_they_were(name: str, size: int) -> None:
-    chance = Random(f"{name} {size}")
+    rng = Random(f"{name} {size}")
     ours, model = Both.new(name), Rows()
     copies: list[tuple[Both, list[Any], int]] = []
     for step in range(size * 10):
-        key = chance.choice(TEXTS[:size])
-        if chance.random() < (0.3 if step // (size * 2) % 2 else 0.7):
-            value = some_value(chance, name)
+        key = rng.choice(TEXTS[:size])
+        if rng.random() < (0.3 if step // (size * 2) % 2 else 0.7):
+            value = some_value(rng, name)
             assert ours.put(key, *value) == model.put(key, *value or [None])
         else:
             assert ours.remove(key) == model.remove(key)
@@ -133,12 +133,12 @@ def test_tables_do_what_the_model_does_and_copies_stay_as_they_were(name: str, s
             check_table(ours, model, name)
             copies.append((ours.copy(), ours.items(), ours.digest()))
             if len(copies) > 3:
-                copy, items, digest = copies.pop(chance.randrange(4))
+                copy, items, digest = copies.pop(rng.randrange(4))
                 assert copy.items() == items
                 assert copy.digest() == digest
                 for item in items[::3]:
                     assert copy.remove(item if name == "Set" else item[0])
-                copy.put(b"more", *some_value(chance, name))
+                copy.put(b"more", *some_value(rng, name))
                 copy.free()
                 check_table(ours, model, name)
 
@@ -167,14 +167,14 @@ def test_members_of_a_command_are_read_and_changed_in_one_call(count: int) -> No
 
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_tables_whose_index_is_in_parts_do_what_the_model_does(name: str) -> None:
-    chance = Random(name)
+    rng = Random(name)
     ours, model = Both.new(name), Rows()
     for key in TEXTS:
-        value = some_value(chance, name)
+        value = some_value(rng, name)
         ours.put(key, *value)
         model.put(key, *value or [None])
     copy, items = ours.copy(), ours.items()
-    for key in chance.sample(TEXTS, 3000):
+    for key in rng.sample(TEXTS, 3000):
         assert ours.remove(key)
         model.remove(key)
     check_table(ours, model, name)
@@ -183,12 +183,12 @@ def test_tables_whose_index_is_in_parts_do_what_the_model_does(name: str) -> Non
 
 @pytest.mark.parametrize("size", [3, 20, 140, 1500])
 def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) -> None:
-    chance = Random(size)
+    rng = Random(size)
     ours, model = Both.new("List"), list[bytes]()
     copies: list[tuple[Both, list[bytes], int]] = []
     for step in range(size * 8):
-        text, at = chance.choice(TEXTS[:60]), chance.choice([0, len(model), chance.randrange(len(model) + 1)])
-        if len(model) < chance.randrange(size):
+        text, at = rng.choice(TEXTS[:60]), rng.choice([0, len(model), rng.randrange(len(model) + 1)])
+        if len(model) < rng.randrange(size):
             ours.insert(at, text)
             model.insert(at, text)
         elif model:
@@ -206,7 +206,7 @@ def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) ->
             assert fresh.digest() == ours.digest()
             copies.append((ours.copy(), model.copy(), ours.digest()))
             if len(copies) > 3:
-                copy, items, digest = copies.pop(chance.randrange(4))
+                copy, items, digest = copies.pop(rng.randrange(4))
                 assert copy.items() == items
                 assert copy.digest() == digest
                 copy.insert(len(items) // 2, b"more")
@@ -216,16 +216,16 @@ def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) ->
 
 @pytest.mark.parametrize("size", [10, 40, 3000])
 def test_members_are_taken_from_a_rank_on(size: int) -> None:
-    chance = Random(size)
+    rng = Random(size)
     ours, model = Both.new("SortedSet"), Rows()
     for key in TEXTS[:size]:
-        score = chance.choice(SCORES)
+        score = rng.choice(SCORES)
         ours.put(key, score)
         model.put(key, score)
     copy, items = ours.copy(), ours.items()
     while model.keys:
         in_order = sorted(model.items(), key=lambda row: (row[1], row[0]))
-        first, count = chance.choice([0, len(in_order) // 2, len(in_order) - 1]), chance.choice([1, 2, size // 5])
+        first, count = rng.choice([0, len(in_order) // 2, len(in_order) - 1]), rng.choice([1, 2, size // 5])
         assert ours.take(first, count) == in_order[first : first + count]
         for key, _score in in_order[first : first + count]:
             model.remove(key)

@@ -33,26 +33,26 @@ def chi_square(seen: Iterable[object], kinds: Sequence[object]) -> float:
 
 
 def test_every_choice_of_members_is_as_likely_as_any_other() -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     choices = list(combinations(range(6), 3))
-    seen = [tuple(sorted(positions(chance, 6, 3))) for _ in range(ROUNDS)]
+    seen = [tuple(sorted(positions(rng, 6, 3))) for _ in range(ROUNDS)]
     assert chi_square(seen, choices) < 43.8  # 19 degrees of freedom: one seed in a thousand is above.
 
 
 @pytest.mark.parametrize("count", [1, -1, -5])
 def test_every_member_is_as_likely_as_any_other(count: int) -> None:
-    chance, members = random.Random(7), members_of(20)
-    seen = [name for _ in range(ROUNDS) for name in picked(chance, members, count)]
+    rng, members = random.Random(7), members_of(20)
+    seen = [name for _ in range(ROUNDS) for name in picked(rng, members, count)]
     assert chi_square(seen, members.items()) < 43.8
 
 
 @pytest.mark.parametrize("size", [1, 2, 17, 1000])
 def test_a_count_brings_so_many_different_members_and_a_negative_one_repeats(size: int) -> None:
-    chance, members = random.Random(7), members_of(size)
+    rng, members = random.Random(7), members_of(size)
     for count in (0, 1, size // 2, size - 1, size, size + 1):
-        names = picked(chance, members, count)
+        names = picked(rng, members, count)
         assert len(names) == len(set(names)) == min(count, size)
-    assert len(picked(chance, members, -3 * size)) == 3 * size
+    assert len(picked(rng, members, -3 * size)) == 3 * size
 
 
 def test_more_repeated_picks_than_a_node_can_bear_are_refused(ours: InProcess) -> None:

@@ -94,9 +94,9 @@ def list_of(elements: list[bytes]) -> List:
 @COMPRESSED
 @pytest.mark.parametrize("node_size", [-9, -5, -4, -3, -2, -1, 0, 1, 7, 1000])
 def test_a_list_is_cut_into_the_nodes_of_redis(node_size: int, oracle: Oracle) -> None:
-    chance = random.Random(node_size)
-    sizes = chance.choices([1, 3, 50, 5000], [300, 100, 10, 1], k=9000)
-    elements = [chance.choice([b"%d" % chance.getrandbits(20), chance.randbytes(size)]) for size in sizes]
+    rng = random.Random(node_size)
+    sizes = rng.choices([1, 3, 50, 5000], [300, 100, 10, 1], k=9000)
+    elements = [rng.choice([b"%d" % rng.getrandbits(20), rng.randbytes(size)]) for size in sizes]
     limits = EncodingLimits({"list-max-listpack-size": str(node_size)})
     try:
         oracle.send([[b"CONFIG", b"SET", b"list-max-listpack-size", b"%d" % node_size], [b"DEL", b"k"]])

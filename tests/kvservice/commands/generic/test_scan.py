@@ -125,7 +125,7 @@ def test_a_walk_that_meets_a_key_due_by_the_wall_clock_only_waits_for_the_log(ou
 
 
 def test_a_walk_through_a_crowded_slot_meets_every_key_that_stays(ours: InProcess) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     stays = {name(number, True) for number in range(0, 9_000, 3)}
     for number in range(9_000):
         ours.run(b"SET", name(number, True), b"1")
@@ -139,10 +139,10 @@ def test_a_walk_through_a_crowded_slot_meets_every_key_that_stays(ours: InProces
         if cursor == b"0":
             break
         for _ in range(40):
-            number = chance.randrange(12_000)
+            number = rng.randrange(12_000)
             if name(number, True) not in stays:
-                ours.run(chance.choice([b"DEL", b"INCR"]), name(number, True))
-        ours.run(b"PEXPIRE", name(1 + 3 * chance.randrange(3_000), True), b"1")
+                ours.run(rng.choice([b"DEL", b"INCR"]), name(number, True))
+        ours.run(b"PEXPIRE", name(1 + 3 * rng.randrange(3_000), True), b"1")
         ours.pass_ms(1)
     assert stays <= found
 

@@ -31,37 +31,37 @@ def names_of(items: list[Any]) -> list[bytes]:
 @pytest.mark.parametrize("kind", ["Hash", "Set", "SortedSet"])
 @pytest.mark.parametrize("seed", range(150))
 def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: str, seed: int) -> None:
-    chance = random.Random(seed)
-    members = getattr(chance.choice((packed, fallback)), kind)()
-    size = chance.choice((1, 3, 15, 16, 17, 18, 40, 200))
+    rng = random.Random(seed)
+    members = getattr(rng.choice((packed, fallback)), kind)()
+    size = rng.choice((1, 3, 15, 16, 17, 18, 40, 200))
     for number in range(size):
         add(members, b"%d" % number)
     staying = {b"%d" % number for number in range(size)}
     met: set[bytes] = set()
     cursor, added = 0, size
     while True:
-        cursor, items = paged(members, cursor, chance.choice((1, 2, 10)))
+        cursor, items = paged(members, cursor, rng.choice((1, 2, 10)))
         met.update(names_of(items))
         if cursor == 0:
             break
-        for _ in range(chance.choice((0, 1, 5, 30))):
-            if chance.random() < 0.6:
-                gone = names_of([members.at(chance.randrange(len(members)))])[0] if len(members) > 1 else b""
+        for _ in range(rng.choice((0, 1, 5, 30))):
+            if rng.random() < 0.6:
+                gone = names_of([members.at(rng.randrange(len(members)))])[0] if len(members) > 1 else b""
                 members.remove(gone)
                 staying.discard(gone)
             else:
                 add(members, b"%d" % added)
                 added += 1
-        if chance.random() < 0.2:
+        if rng.random() < 0.2:
             members = members.copy()
         if (
-            type(members) in (Set, SortedSet) and chance.random() < 0.2
+            type(members) in (Set, SortedSet) and rng.random() < 0.2
         ):  # Another collection takes the place, as with SUNIONSTORE.
-            wanted = {name: None for name in names_of(members.items()) if chance.random() < 0.8}
+            wanted = {name: None for name in names_of(members.items()) if rng.random() < 0.8}
             wanted |= {b"%d" % number: None for number in range(added, added + 5)}
             staying.intersection_update(wanted)
             new = type(members)()
-            for name in chance.sample(list(wanted), len(wanted)):
+            for name in rng.sample(list(wanted), len(wanted)):
                 add(new, name)
             members, added = in_their_places(members, new), added + 5
     assert staying <= met

@@ -14,13 +14,13 @@ from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.twins import in_python
 
 
-def some_place(chance: Random) -> tuple[float, float]:
-    return chance.uniform(-180, 180), chance.uniform(-85.05112878, 85.05112878)
+def some_place(rng: Random) -> tuple[float, float]:
+    return rng.uniform(-180, 180), rng.uniform(-85.05112878, 85.05112878)
 
 
-def some_shape(chance: Random) -> Shape:
-    sizes = [10 ** chance.uniform(0, 7.3) for _ in range(2)]
-    return box(*some_place(chance), *sizes) if chance.random() < 0.5 else circle(*some_place(chance), sizes[0])
+def some_shape(rng: Random) -> Shape:
+    sizes = [10 ** rng.uniform(0, 7.3) for _ in range(2)]
+    return box(*some_place(rng), *sizes) if rng.random() < 0.5 else circle(*some_place(rng), sizes[0])
 
 
 def test_exact_functions_are_nearest_to_the_true_values() -> None:
@@ -36,34 +36,34 @@ def test_exact_functions_are_nearest_to_the_true_values() -> None:
 
 
 def test_exact_functions_are_those_of_the_c_library_but_for_the_last_digit() -> None:
-    chance = Random(2)
+    rng = Random(2)
     for _ in range(3000):
-        angle = chance.uniform(-math.pi, math.pi) * chance.choice([1, 1e-3, 1e-8])
+        angle = rng.uniform(-math.pi, math.pi) * rng.choice([1, 1e-3, 1e-8])
         sine = math.sin(angle)
         assert abs(exact.sine(angle) - sine) <= math.ulp(sine)
         cosine = math.cos(angle)
         assert abs(exact.cosine(angle) - cosine) <= math.ulp(cosine)
-        share = 10 ** -chance.uniform(0, 16)
+        share = 10 ** -rng.uniform(0, 16)
         arcsine = math.asin(share)
         assert abs(exact.arcsine(share) - arcsine) <= math.ulp(arcsine)
 
 
 def test_an_angle_and_its_sine_belong_together() -> None:
     """Whatever the functions round, sine squared and cosine squared make one."""
-    chance = Random(3)
+    rng = Random(3)
     for _ in range(300):
-        angle = chance.uniform(0, math.pi)
+        angle = rng.uniform(0, math.pi)
         total = Fraction(exact.sine(angle)) ** 2 + Fraction(exact.cosine(angle)) ** 2
         assert abs(total - 1) < Fraction(1, 1 << 51)
 
 
 def test_both_twins_find_the_same_members_at_the_same_distance() -> None:
     python = in_python(grid)
-    chance = Random(4)
+    rng = Random(4)
     found = 0
     for _ in range(300):
-        shape = some_shape(chance)
-        members = [(b"%d" % at, float(grid.score_of(*some_place(chance)))) for at in range(100)]
+        shape = some_shape(rng)
+        members = [(b"%d" % at, float(grid.score_of(*some_place(rng)))) for at in range(100)]
         inside = grid.found_in(shape, members)
         assert inside == python.found_in(shape, members)
         found += len(inside)
@@ -71,9 +71,9 @@ def test_both_twins_find_the_same_members_at_the_same_distance() -> None:
 
 
 def test_quick_and_exact_distances_differ_in_the_last_digits_only() -> None:
-    chance = Random(5)
+    rng = Random(5)
     for _ in range(500):
-        places = *some_place(chance), *some_place(chance)
+        places = *some_place(rng), *some_place(rng)
         assert distance_m(*places, QUICK) == pytest.approx(distance_m(*places, EXACT), rel=1e-12)
 
 
@@ -86,9 +86,9 @@ def test_a_search_looks_only_at_the_areas_around(ours: InProcess, monkeypatch: p
         looked_at += len(members)
         return grid.found_in(shape, members)
 
-    chance = Random(6)
+    rng = Random(6)
     for at in range(10_000):
-        longitude, latitude = some_place(chance)
+        longitude, latitude = some_place(rng)
         ours.run(b"GEOADD", b"g", repr(longitude).encode(), repr(latitude).encode(), b"%d" % at)
     monkeypatch.setattr("kvservice.commands.geo.searching.found_in", counted)
     found = ours.run(*b"GEOSEARCH g FROMLONLAT 10 50 BYRADIUS 300 km".split())
@@ -98,11 +98,11 @@ def test_a_search_looks_only_at_the_areas_around(ours: InProcess, monkeypatch: p
 
 def test_a_search_finds_all_that_a_look_at_every_member_finds() -> None:
     """Where no pole is near: there Redis leaves out some, and so do we."""
-    chance = Random(7)
-    members = sorted((float(grid.score_of(*some_place(chance))), b"%d" % at) for at in range(5000))
+    rng = Random(7)
+    members = sorted((float(grid.score_of(*some_place(rng))), b"%d" % at) for at in range(5000))
     for _ in range(300):
-        longitude, latitude = chance.uniform(-170, 170), chance.uniform(-60, 60)
-        shape = circle(longitude, latitude, 10 ** chance.uniform(3, 6))
+        longitude, latitude = rng.uniform(-170, 170), rng.uniform(-60, 60)
+        shape = circle(longitude, latitude, 10 ** rng.uniform(3, 6))
         ranges = list(grid.ranges_around(shape, QUICK))
         near = [(name, score) for score, name in members if any(first <= score < last for first, last in ranges)]
         everybody = [(name, score) for score, name in members]

@@ -112,24 +112,24 @@ class Model:
         self.databases[name == "MOVE"][key if name == "MOVE" else target] = fields
 
 
-def random_write(chance, names_max):
-    key, other = chance.choice(KEYS), chance.choice(KEYS)
-    names = [f"f{chance.randrange(names_max)}" for _ in range(chance.choice([1, 2, 3, names_max // 2]))]
-    pairs = [*chain.from_iterable((name, chance.randrange(100)) for name in names)]
-    ttl_ms = chance.choice([0, 1, 5, 5, 20, 20, 200])
+def random_write(rng, names_max):
+    key, other = rng.choice(KEYS), rng.choice(KEYS)
+    names = [f"f{rng.randrange(names_max)}" for _ in range(rng.choice([1, 2, 3, names_max // 2]))]
+    pairs = [*chain.from_iterable((name, rng.randrange(100)) for name in names)]
+    ttl_ms = rng.choice([0, 1, 5, 5, 20, 20, 200])
     fields, data = ["FIELDS", len(names), *names], ["FIELDS", len(names), *pairs]
-    if chance.random() < 0.1:
-        return chance.choice([
+    if rng.random() < 0.1:
+        return rng.choice([
             ["COPY", key, other, "REPLACE"], ["RENAME", key, other], ["RENAME", key, other], ["MOVE", key, 1],
             ["SWAPDB", 0, 1], ["DEL", key], ["FLUSHDB", "ASYNC"],
         ])  # fmt: skip
-    return chance.choice([
+    return rng.choice([
         ["HSET", key, *pairs], ["HSETNX", key, *pairs[:2]], ["HINCRBY", key, *pairs[:2]], ["HDEL", key, *names],
         ["HSETEX", key, "PX", ttl_ms, *data], ["HSETEX", key, "PX", ttl_ms, *data],
-        ["HSETEX", key, chance.choice(["FNX", "FXX"]), "PX", ttl_ms, *data], ["HSETEX", key, "KEEPTTL", *data],
-        ["HPEXPIRE", key, ttl_ms, *fields], ["HPEXPIRE", key, ttl_ms, chance.choice(["NX", "GT"]), *fields],
+        ["HSETEX", key, rng.choice(["FNX", "FXX"]), "PX", ttl_ms, *data], ["HSETEX", key, "KEEPTTL", *data],
+        ["HPEXPIRE", key, ttl_ms, *fields], ["HPEXPIRE", key, ttl_ms, rng.choice(["NX", "GT"]), *fields],
         ["HPERSIST", key, *fields], ["HGETEX", key, "PX", ttl_ms, *fields], ["HGETDEL", key, *fields],
-        ["REDAN.HEXPIRED", chance.choice([1, 1000]), key, other],
+        ["REDAN.HEXPIRED", rng.choice([1, 1000]), key, other],
     ])  # fmt: skip
 
 
@@ -180,12 +180,12 @@ def state_of(machine):
     ]
 
 
-def check_reads(machine, model, chance, names_max):
+def check_reads(machine, model, rng, names_max):
     """Read by a wall clock that may be ahead of the log: a reply must be right at both times."""
     stamp_ms = machine.clock.stamp_ms
-    now_ms = stamp_ms + chance.choice([0, 0, 3])
+    now_ms = stamp_ms + rng.choice([0, 0, 3])
     machine.begin_read(now_ms)
-    key, name = chance.choice(KEYS), f"f{chance.randrange(names_max)}"
+    key, name = rng.choice(KEYS), f"f{rng.randrange(names_max)}"
     live = model.live(key, now_ms)
     values = {field.encode(): b"%d" % value for field, (value, _deadline_ms) in live.items()}
     value = values.get(name.encode())
@@ -204,7 +204,7 @@ def check_reads(machine, model, chance, names_max):
     assert (ask(machine, "HLEN", key), ask(machine, "HGETALL", key)) == (len(live), values)
     assert sorted(ask(machine, "HKEYS", key)) == sorted(values)
     assert ask(machine, "HRANDFIELD", key) in (values or [None])
-    count = chance.choice([1, 3, names_max])
+    count = rng.choice([1, 3, names_max])
     picked = ask(machine, "HRANDFIELD", key, count)
     assert len(picked) == len(values.keys() & picked) == min(count, len(live))
     repeated = ask(machine, "HRANDFIELD", key, -3, "WITHVALUES")
@@ -226,13 +226,13 @@ def run_on_both(model, call, now_ms, reply):
 
 @pytest.mark.parametrize(("seed", "names_max", "steps"), [(0, 6, 500), (1, 40, 400), (2, 1400, 120)])
 def test_a_leader_and_a_restarting_follower_agree_with_a_dict(seed, names_max, steps):
-    chance, model = Random(seed), Model()
+    rng, model = Random(seed), Model()
     leader, follower = new_machine(), new_machine()
     draft = Draft(leader, leader.new_context())
     for _ in range(steps):
-        now_ms = leader.clock.stamp_ms + chance.choice([0, 0, 1, 2, 6])
-        calls = [random_write(chance, names_max) for _ in range(chance.randint(1, 3))]
-        if chance.random() < 0.4:
+        now_ms = leader.clock.stamp_ms + rng.choice([0, 0, 1, 2, 6])
+        calls = [random_write(rng, names_max) for _ in range(rng.randint(1, 3))]
+        if rng.random() < 0.4:
             before, drafted = state_of(leader), model.copy()
             draft.begin(now_ms, follows_watches=False)
             for call in calls:
@@ -242,7 +242,7 @@ def test_a_leader_and_a_restarting_follower_agree_with_a_dict(seed, names_max, s
                 free_slice(leader.databases, 10_000)
             entry = draft.finish()
             assert state_of(leader) == before
-            if chance.random() < 0.7:
+            if rng.random() < 0.7:
                 apply(leader, now_ms, entry.payload, lambda entry=entry: entry.apply(leader))
                 apply(follower, now_ms, entry.payload)
                 model = drafted
@@ -252,11 +252,11 @@ def test_a_leader_and_a_restarting_follower_agree_with_a_dict(seed, names_max, s
             apply(follower, now_ms, payload)
             for call, reply in zip(calls, replies, strict=True):
                 run_on_both(model, call, now_ms, reply)
-        if chance.random() < 0.05:
+        if rng.random() < 0.05:
             follower = loaded_from(follower)
         free_slice(leader.databases, 10_000)
         assert state_of(leader) == state_of(follower)
-        check_reads(chance.choice([leader, follower]), model, chance, names_max)
+        check_reads(rng.choice([leader, follower]), model, rng, names_max)
 
 
 def many(count, prefix="f"):

@@ -16,18 +16,18 @@ from tests.kvservice.commands.twins import in_python
 USUAL_BYTES_MAX = 3000
 
 
-def elements_of(chance: Random, count: int) -> list[bytes]:
+def elements_of(rng: Random, count: int) -> list[bytes]:
     """Return texts of all lengths around the eight bytes that are hashed at a time."""
-    return [chance.randbytes(chance.choice([0, 1, 3, 7, 8, 9, 15, 16, 17, 40])) for _ in range(count)]
+    return [rng.randbytes(rng.choice([0, 1, 3, 7, 8, 9, 15, 16, 17, 40])) for _ in range(count)]
 
 
 @pytest.mark.parametrize("sparse_bytes_max", [0, 18, 19, 40, 300, USUAL_BYTES_MAX, 20_000])
 def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
     python = in_python(registers)
-    chance = Random(sparse_bytes_max)
+    rng = Random(sparse_bytes_max)
     text = registers.EMPTY
     for count in (1, 2, 5, 30, 200, 700, 3000, 20_000):
-        elements = elements_of(chance, count)
+        elements = elements_of(rng, count)
         raised, changes = registers.with_elements(text, elements, 0, sparse_bytes_max)
         assert (raised, changes) == python.with_elements(text, elements, 0, sparse_bytes_max)
         united = registers.united(registers.NO_REGISTERS, raised)
@@ -43,16 +43,16 @@ def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
 
 def test_both_twins_refuse_the_same_strings() -> None:
     python = in_python(registers)
-    chance = Random(1)
+    rng = Random(1)
     sound = 0
     for _ in range(3000):
-        body = bytearray(registers.with_elements(registers.EMPTY, elements_of(chance, 20), 0, USUAL_BYTES_MAX)[0])
-        for _ in range(chance.randrange(4)):
-            body[chance.randrange(registers.HEAD_BYTES, len(body))] = chance.randrange(256)
-        text = bytes(body[: len(body) - chance.choice([0, 0, 1, 2])])
+        body = bytearray(registers.with_elements(registers.EMPTY, elements_of(rng, 20), 0, USUAL_BYTES_MAX)[0])
+        for _ in range(rng.randrange(4)):
+            body[rng.randrange(registers.HEAD_BYTES, len(body))] = rng.randrange(256)
+        text = bytes(body[: len(body) - rng.choice([0, 0, 1, 2])])
         found = registers.united(registers.NO_REGISTERS, text)
         assert found == python.united(registers.NO_REGISTERS, text)
-        element = elements_of(chance, 3)
+        element = elements_of(rng, 3)
         assert registers.with_elements(text, element, 0, 60) == python.with_elements(text, element, 0, 60)
         sound += found is not None
     assert 0 < sound < 3000
@@ -60,11 +60,11 @@ def test_both_twins_refuse_the_same_strings() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_string_and_the_estimate_are_those_of_redis(ours: InProcess, oracle: Oracle, seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     oracle.send([[b"FLUSHALL"]])
     added = 0
     while added < 60_000:
-        elements = elements_of(chance, chance.choice([1, 1, 2, 10, 100, 1 + added]))
+        elements = elements_of(rng, rng.choice([1, 1, 2, 10, 100, 1 + added]))
         added += len(elements)
         changed, text = oracle.send([[b"PFADD", b"h", *elements], [b"GET", b"h"]])
         assert b":%d\r\n" % ours.run(b"PFADD", b"h", *elements) == changed  # type: ignore[str-format]

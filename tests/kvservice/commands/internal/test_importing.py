@@ -58,19 +58,19 @@ def in_python() -> Iterator[None]:
         yield
 
 
-def a_body(chance: random.Random, count: int) -> bytes:
+def a_body(rng: random.Random, count: int) -> bytes:
     """Return a collection as Redis 7 writes it. Some have a member twice, or a score that is none."""
-    members = words(chance, count)
-    if chance.random() < 0.9:
+    members = words(rng, count)
+    if rng.random() < 0.9:
         members = list(dict.fromkeys(members))
     size = encoded_length(len(members))
-    pairs = [text for pair in zip(members, words(chance, len(members)), strict=True) for text in pair]
-    texts = chance.choice([SCORES, SCORES, [*SCORES, chance.choice(RARE_SCORES)]])
-    scored = [text for member in members for text in (member, chance.choice(texts))]
-    scores = [(member, chance.choice([0.0, 1.5, -3.0, float("inf"), chance.choice([-0.0, 2.0])])) for member in members]
-    numbers = sorted({chance.choice([chance.randrange(-999, 999), *NUMBERS[:18]]) for _ in range(count + 1)})
+    pairs = [text for pair in zip(members, words(rng, len(members)), strict=True) for text in pair]
+    texts = rng.choice([SCORES, SCORES, [*SCORES, rng.choice(RARE_SCORES)]])
+    scored = [text for member in members for text in (member, rng.choice(texts))]
+    scores = [(member, rng.choice([0.0, 1.5, -3.0, float("inf"), rng.choice([-0.0, 2.0])])) for member in members]
+    numbers = sorted({rng.choice([rng.randrange(-999, 999), *NUMBERS[:18]]) for _ in range(count + 1)})
     node = bytes((types.PACKED_NODE,)) + encoded_bytes(listpack_of(members))
-    kind, content = chance.choice(
+    kind, content = rng.choice(
         [
             (types.HASH_LISTPACK, encoded_bytes(listpack_of(pairs))),
             (types.SORTED_SET_LISTPACK, encoded_bytes(listpack_of(scored))),
@@ -102,9 +102,9 @@ def read(body: bytes, limits: EncodingLimits) -> object:
 
 
 def test_both_make_the_same_collection_of_any_size() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
-    cases = [(a_body(chance, count), chance.choice(LIMITS)) for count in counts]
+    cases = [(a_body(rng, count), rng.choice(LIMITS)) for count in counts]
     with patch.object(rdb_collections, "_collection_in_python", wraps=rdb_collections._collection_in_python) as twin:
         found = [read(*case) for case in cases]
     assert twin.call_count < len(cases) / 4
@@ -122,24 +122,24 @@ def test_both_read_the_same_score(score: bytes) -> None:
 
 
 def test_both_make_the_same_of_damaged_bytes() -> None:
-    chance = random.Random(2)
+    rng = random.Random(2)
     bodies: list[bytes] = []
     for _ in range(150):
-        body = a_body(chance, 3)
+        body = a_body(rng, 3)
         for at in range(min(len(body), 60)):
-            changed = (chance.randrange(256), body[at] ^ 1, 0xFF)
+            changed = (rng.randrange(256), body[at] ^ 1, 0xFF)
             bodies += [body[:at], *(body[:at] + bytes((byte,)) + body[at + 1 :] for byte in changed)]
     found = [read(body, LIMITS[0]) for body in bodies]
     with in_python():
         assert [read(body, LIMITS[0]) for body in bodies] == found
 
 
-def a_record(chance: random.Random) -> bytes:
-    name = chance.choice([b"k%d", b"{a}%d", b"{b}%d", b"%d", b"a key that is too long %d"]) % chance.randrange(40)
-    body = chance.choice([a_body(chance, chance.randrange(4)), b"\0" + encoded_string(words(chance, 1)[0])])
-    due_ms = chance.choice([-5, START_MS, START_MS + 1, START_MS + 500, START_MS + 10**7, HELD_SPAN_MS])
+def a_record(rng: random.Random) -> bytes:
+    name = rng.choice([b"k%d", b"{a}%d", b"{b}%d", b"%d", b"a key that is too long %d"]) % rng.randrange(40)
+    body = rng.choice([a_body(rng, rng.randrange(4)), b"\0" + encoded_string(words(rng, 1)[0])])
+    due_ms = rng.choice([-5, START_MS, START_MS + 1, START_MS + 500, START_MS + 10**7, HELD_SPAN_MS])
     deadline = bytes((rdb_file.EXPIRY_MS,)) + due_ms.to_bytes(8, "little", signed=True)
-    return chance.choice([b"", deadline]) + body[:1] + encoded_string(name) + body[1:]
+    return rng.choice([b"", deadline]) + body[:1] + encoded_string(name) + body[1:]
 
 
 def state_of(db: Database) -> object:
@@ -162,15 +162,15 @@ class Saver:
 
 def history(seed: int) -> list[object]:
     """Import some batches; return each answer and each state."""
-    chance, node = random.Random(seed), InProcess()
+    rng, node = random.Random(seed), InProcess()
     db = node.context.db
-    db.saver = saver = chance.choice([None, Saver(db)])
+    db.saver = saver = rng.choice([None, Saver(db)])
     seen: list[object] = []
     for _ in range(4):
-        records = b"".join(a_record(chance) for _ in range(70))
-        flags = chance.choice([0, REPLACE, HOLD, REPLACE | HOLD])
+        records = b"".join(a_record(rng) for _ in range(70))
+        flags = rng.choice([0, REPLACE, HOLD, REPLACE | HOLD])
         seen += [import_keys(node.context, [KEYS, b"%d" % flags, b"20", b"200", records]), state_of(db)]
-        node.pass_ms(chance.choice([0, 2]))
+        node.pass_ms(rng.choice([0, 2]))
         db.expiry.passed(node.clock.now_ms, 100)
     # The compiled loop also has a slot saved whose key it then leaves alone.
     return [*seen, saver and {slot: saver.slots[slot] for slot, keys in enumerate(db.values) if keys}]

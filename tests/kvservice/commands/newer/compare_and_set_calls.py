@@ -39,14 +39,14 @@ SET_OPTION = rarely(either(COMPARISON, word(b"NX", b"XX")), either(word(b"GET", 
 MSETEX_OPTION = rarely(word(b"GET", b"PERSIST", b"EX"), either(word(b"NX", b"XX", b"KEEPTTL"), EXPIRY))
 
 
-def msetex(chance: Random) -> Call:
-    count = chance.randint(1, 3)
+def msetex(rng: Random) -> Call:
+    count = rng.randint(1, 3)
     numkeys = rarely(one_of(b"0", b"-1", b"x", b"9", b"2147483648"), numbers([count]))
-    return sequence(numkeys, some(sequence(KEY, VALUE), count, count), some(MSETEX_OPTION, 2))(chance)
+    return sequence(numkeys, some(sequence(KEY, VALUE), count, count), some(MSETEX_OPTION, 2))(rng)
 
 
 def increx(amount: Maker, bound: Maker) -> Maker:
-    def make(chance: Random) -> Call:
+    def make(rng: Random) -> Call:
         options = [
             amount,
             sequence(word(b"LBOUND"), bound),
@@ -54,10 +54,10 @@ def increx(amount: Maker, bound: Maker) -> Maker:
             word(b"SATURATE"),
             either(EXPIRY, sequence(EXPIRY, word(b"ENX")), word(b"PERSIST"), rarely(PASSED, nothing)),
         ]
-        chosen = [amount, *chance.sample(options[1:], chance.randint(0, 4))]
+        chosen = [amount, *rng.sample(options[1:], rng.randint(0, 4))]
         chosen.append(rarely(either(*options, word(b"ENX", b"KEEPTTL", b"UBOUND")), nothing))
-        chance.shuffle(chosen)
-        return sequence(KEY, *chosen)(chance)
+        rng.shuffle(chosen)
+        return sequence(KEY, *chosen)(rng)
 
     return make
 

@@ -74,7 +74,7 @@ class Generator:
     def __init__(self, real: RealServer, family: str, seed: int, wanted: Set[tuple[str, bytes]] = frozenset()) -> None:
         """``wanted`` has commands with a keyword, or with b"". Calls with them are preferred."""
         self._wanted = wanted
-        self._real, self._chance, self._seed = real, Random(f"{family} {seed}"), seed
+        self._real, self._rng, self._seed = real, Random(f"{family} {seed}"), seed
         self._family = FAMILIES.get(family)
         mixed = [each for each in FAMILIES.values() if not _needs_distinct_times(each)]
         self._newer = gathered(TABLE_OF[real.server], families=[self._family] if self._family else mixed)
@@ -91,18 +91,18 @@ class Generator:
         return [*self._steps()]
 
     def _steps(self) -> Iterator[Step]:
-        chance, real = self._chance, self._real
+        rng, real = self._rng, self._real
         if self._seed % 2:
             yield real.say([b"HELLO", b"3"])
         # Generators like round times, and servers disagree about a deadline that is just now.
         yield real.pass_ms(3)
         yield from (self._say(line.encode().split()) for line in getattr(self._family, "OPENING", ()))
-        for _ in range(chance.randint(2, 8)):
+        for _ in range(rng.randint(2, 8)):
             yield from self._said([self._comparable(self._store)])
         for _ in range(CALLS):
-            roll = chance.random()
+            roll = rng.random()
             if roll < 0.08:
-                yield real.pass_ms(chance.choice(DURATIONS_MS))
+                yield real.pass_ms(rng.choice(DURATIONS_MS))
             elif roll < 0.1:
                 yield from self._contents()
             else:
@@ -124,27 +124,27 @@ class Generator:
         return step
 
     def _commands(self) -> list[Call]:
-        chance = self._chance
-        roll, call = chance.random(), self._call()
+        rng = self._rng
+        roll, call = rng.random(), self._call()
         if roll < 0.1:
             # A map comes back from a script in the order of a Lua table.
             is_map = call[0].upper() in NESTED_MAPS
-            return [[*chance.choice([IN_SCRIPT, IN_SCRIPT, IN_SCRIPT if is_map else IN_RESP3_SCRIPT]), *call]]
+            return [[*rng.choice([IN_SCRIPT, IN_SCRIPT, IN_SCRIPT if is_map else IN_RESP3_SCRIPT]), *call]]
         if roll < 0.14:
-            more = 0 if _needs_distinct_times(self._family) else chance.randrange(3)
+            more = 0 if _needs_distinct_times(self._family) else rng.randrange(3)
             return [[b"MULTI"], call, *(self._call() for _ in range(more)), [b"EXEC"]]
         if roll < 0.22 and (keys := self._keys_of(call)):
-            return [[b"WATCH", chance.choice(keys)], call, [b"MULTI"], [b"EXEC"]]
+            return [[b"WATCH", rng.choice(keys)], call, [b"MULTI"], [b"EXEC"]]
         if roll < 0.25 and self._has_clear_keys(call):
-            return [[b"ACL", b"DRYRUN", chance.choice(USERS), *call]]
+            return [[b"ACL", b"DRYRUN", rng.choice(USERS), *call]]
         if roll < 0.27 and self._real.server == REDIS_8_8 and (existing := [*self._real.keys(self._db)]):
-            source, target = chance.choice(existing), chance.choice(KEYS)
+            source, target = rng.choice(existing), rng.choice(KEYS)
             theirs = [b"RESTORE", target, b"0", self._real.ask(b"DUMP", source), b"REPLACE"]
             # Our DUMP writes a stream as Redis 7.0 does, without the time at which each consumer was last active.
-            is_ours = chance.random() < 0.5 and self._real.ask(b"TYPE", source) != b"stream"
+            is_ours = rng.random() < 0.5 and self._real.ask(b"TYPE", source) != b"stream"
             return [[b"EVAL", DUMP_AND_RESTORE, b"2", source, target] if is_ours else theirs]
         if roll < 0.32 and self._real.server == VALKEY_9_1:
-            return [chance.choice(SCRIPT_CALLS) for _ in range(3)]
+            return [rng.choice(SCRIPT_CALLS) for _ in range(3)]
         return [self._comparable(self._store) if roll < 0.42 else call]
 
     def _keys_of(self, call: Call) -> list[bytes]:
@@ -157,7 +157,7 @@ class Generator:
         return bool(keys) and b"" not in call and (len(keys) > 1 or not TABLE.named(call[0]).key_count_at)
 
     def _store(self) -> Call:
-        return self._chance.choice(self._stores)(self._chance)
+        return self._rng.choice(self._stores)(self._rng)
 
     def _call(self) -> Call:
         return self._comparable(lambda: self._with_existing_key(self._any_call()))
@@ -165,48 +165,48 @@ class Generator:
     def _with_existing_key(self, call: Call) -> Call:
         """Often replace the first key of a call by one that exists."""
         keys = self._keys_of(call)
-        if keys and self._chance.random() < 0.5 and (existing := [*self._real.keys(self._db)]):
+        if keys and self._rng.random() < 0.5 and (existing := [*self._real.keys(self._db)]):
             # Mostly the same one, so that calls build on each other.
-            call[call.index(keys[0], 1)] = self._chance.choice([*existing, *existing[:1] * len(existing) * 2])
+            call[call.index(keys[0], 1)] = self._rng.choice([*existing, *existing[:1] * len(existing) * 2])
         return call
 
     def _mutated(self, call: Call) -> Call:
         """Drop, repeat, move or replace an argument, for the mistakes that no generator has thought of."""
-        chance = self._chance
+        rng = self._rng
         if len(call) < 3:
             return call
-        at, to = chance.randrange(2, len(call)), chance.randrange(2, len(call) + 1)
-        match chance.randrange(5):
+        at, to = rng.randrange(2, len(call)), rng.randrange(2, len(call) + 1)
+        match rng.randrange(5):
             case 0:
                 del call[at]
             case 1:
-                call[to:to] = call[at : at + chance.randint(1, 2)]
+                call[to:to] = call[at : at + rng.randint(1, 2)]
             case 2:
                 call.insert(to, call.pop(at))
             case 3:
-                call[at] = chance.choice(ODD_WORDS)
+                call[at] = rng.choice(ODD_WORDS)
             case 4:
-                other = call_of(call[0].lower().decode(), chance, self._newer)
-                call[to:] = other[chance.randint(1, len(other)) :]
+                other = call_of(call[0].lower().decode(), rng, self._newer)
+                call[to:] = other[rng.randint(1, len(other)) :]
         return call
 
     def _any_call(self) -> Call:
-        chance = self._chance
-        roll = chance.random()
+        rng = self._rng
+        roll = rng.random()
         if roll < 0.65 and self._newer:
-            name = chance.choice(sorted(self._newer))
+            name = rng.choice(sorted(self._newer))
             if self._real.server == VALKEY_9_1:
                 # No further mistakes: ours are the errors of Redis, and Valkey words them differently.
-                return [name.upper().encode(), *self._newer[name](chance)]
-            call = self._wanted_call() or call_of(name, chance, self._newer)
+                return [name.upper().encode(), *self._newer[name](rng)]
+            call = self._wanted_call() or call_of(name, rng, self._newer)
             return self._mutated(call) if roll < 0.08 and not _needs_distinct_times(self._family) else call
-        name = chance.choice(self._older if roll < 0.9 else [*GENERIC])
-        return self._any_call() if name in WIPERS and chance.random() < 0.7 else call_of(name, chance)
+        name = rng.choice(self._older if roll < 0.9 else [*GENERIC])
+        return self._any_call() if name in WIPERS and rng.random() < 0.7 else call_of(name, rng)
 
     def _wanted_call(self) -> Call | None:
         if wanted := sorted(each for each in self._wanted if each[0] in self._newer):
-            name, keyword = self._chance.choice(wanted)
-            calls = (call_of(name, self._chance, self._newer) for _ in range(50))
+            name, keyword = self._rng.choice(wanted)
+            calls = (call_of(name, self._rng, self._newer) for _ in range(50))
             return next((call for call in calls if not keyword or keyword in call), None)
         return None
 

@@ -38,9 +38,9 @@ STRAY = one_of(b"FIELDS", b"EX", b"PERSIST", b"KEEPTTL", b"FNX", b"GT", b"what",
 def fields_of(item: Maker, count_max: int = 3) -> Maker:
     """FIELDS, a count, and that many items."""
 
-    def made(chance: Random) -> Call:
-        count = chance.randint(1, count_max)
-        return [*word(b"FIELDS")(chance), b"%d" % count, *some(item, count, count)(chance)]
+    def made(rng: Random) -> Call:
+        count = rng.randint(1, count_max)
+        return [*word(b"FIELDS")(rng), b"%d" % count, *some(item, count, count)(rng)]
 
     return made
 

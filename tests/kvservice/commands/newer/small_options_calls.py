@@ -31,12 +31,12 @@ SCAN_OPTION = either(
 )
 
 
-def counting(chance: Random) -> Call:
-    count = chance.randint(1, 3)
+def counting(rng: Random) -> Call:
+    count = rng.randint(1, 3)
     weights = either(nothing, sequence(word(b"WEIGHTS"), some(NUMBER, count, count)))
     other = rarely(sequence(word(b"AGGREGATE"), word(b"MIN", b"SUM")), nothing)
     aggregate = sequence(word(b"AGGREGATE"), word(b"COUNT"))
-    return [b"%d" % count, *sequence(some(SOURCE, count, count), weights, other, aggregate, other)(chance)]
+    return [b"%d" % count, *sequence(some(SOURCE, count, count), weights, other, aggregate, other)(rng)]
 
 
 def scanning(key: Maker, option: bytes) -> Maker:

@@ -19,9 +19,9 @@ SOME_POLICY = rarely(some(POLICY, 2), either(POLICY, POLICY, nothing))
 ENTRY = rarely(ID, STORED_ID)
 
 
-def _counted(chance) -> Call:
-    ids = some(ENTRY, 3, 1)(chance)
-    return [*rarely(one_of(b"0", b"-1", b"x", b"1", b"4"), numbers([len(ids)]))(chance), *ids]
+def _counted(rng) -> Call:
+    ids = some(ENTRY, 3, 1)(rng)
+    return [*rarely(one_of(b"0", b"-1", b"x", b"1", b"4"), numbers([len(ids)]))(rng), *ids]
 
 
 IDS = sequence(rarely(word(b"IDS", b"NO"), word(b"IDS")), _counted)

@@ -17,8 +17,8 @@ MEMBERS = 700
 
 def filled(ours: InProcess, key: bytes = b"z") -> list[tuple[float, bytes]]:
     """Store many members, some with equal scores, and return them in order."""
-    chance = random.Random(7)
-    pairs = [(float(chance.randrange(200)), b"m%d" % number) for number in range(MEMBERS)]
+    rng = random.Random(7)
+    pairs = [(float(rng.randrange(200)), b"m%d" % number) for number in range(MEMBERS)]
     assert ours.run(b"ZADD", key, *[text for score, member in pairs for text in (b"%d" % score, member)]) == MEMBERS
     return sorted(pairs)
 
@@ -96,13 +96,13 @@ def walked(ours: InProcess, cursor: bytes, count: int = 10) -> tuple[bytes, list
 
 def test_a_walk_meets_what_stays_though_a_union_takes_the_place(ours: InProcess) -> None:
     members = {member for _score, member in filled(ours)}
-    chance = random.Random(1)
+    rng = random.Random(1)
     cursor, seen = walked(ours, b"0")
     while cursor != b"0":
-        gone = chance.sample(sorted(members), 5)
+        gone = rng.sample(sorted(members), 5)
         members -= set(gone)
         ours.run(b"ZREM", b"z", *gone)
-        ours.run(b"ZADD", b"other", chance.randrange(100), b"new%d" % chance.randrange(1000))
+        ours.run(b"ZADD", b"other", rng.randrange(100), b"new%d" % rng.randrange(1000))
         ours.run(b"ZUNIONSTORE", b"z", 2, b"z", b"other", b"WEIGHTS", -1, 1)
         cursor, more = walked(ours, cursor)
         seen += more

@@ -38,17 +38,17 @@ def valkey() -> Iterator[Oracle]:
         yield server
 
 
-def some_call(chance: Random, added: int) -> list[bytes]:
-    pick = chance.choice
+def some_call(rng: Random, added: int) -> list[bytes]:
+    pick = rng.choice
 
     def entry() -> str:
-        return f"{FUTURE_MS}-{chance.randint(max(0, added - 12), added + 1)}"
+        return f"{FUTURE_MS}-{rng.randint(max(0, added - 12), added + 1)}"
 
-    ids = [entry() for _ in range(chance.randint(1, 3))]
+    ids = [entry() for _ in range(rng.randint(1, 3))]
     counted = f"IDS {len(ids)} {' '.join(ids)}"
     group, name, policy = pick("ggh"), pick(["ann", "bob"]), pick(["", "KEEPREF", "DELREF", "ACKED", "ACKED"])
-    bound = pick([f"MAXLEN {{}} {chance.randint(0, 12)}", f"MINID {{}} {entry()}"])
-    trim = pick([bound.format("="), bound.format("~"), bound.format("~") + f" LIMIT {chance.randint(0, 9)}"])
+    bound = pick([f"MAXLEN {{}} {rng.randint(0, 12)}", f"MINID {{}} {entry()}"])
+    trim = pick([bound.format("="), bound.format("~"), bound.format("~") + f" LIMIT {rng.randint(0, 9)}"])
     fields = pick(["f 1", "f 2", "f 1 g 2", "g 2 f 1", "f 1 f 1"])
     reading = f"XREADGROUP GROUP {group} {name} {pick(['', '', '', 'NOACK'])}"
     usual = [
@@ -65,9 +65,9 @@ def some_call(chance: Random, added: int) -> list[bytes]:
         f"XAUTOCLAIM s {group} {name} {pick([0, 9 * 10**12])} 0 COUNT 2", f"XGROUP DELCONSUMER s {group} {name}",
         f"XGROUP SETID s {group} {pick([entry(), '0', '$'])} {pick(['', '', 'ENTRIESREAD 1'])}",
         f"XCFGSET s IDMP-MAXSIZE {pick('23')}", f"XIDMPRECORD s p {pick('abc')} {entry()}", "XREAD STREAMS s +",
-        f"XSETID s {FUTURE_MS}-{added} ENTRIESADDED {chance.randint(1, 30)}", f"XPENDING s {group}",
+        f"XSETID s {FUTURE_MS}-{added} ENTRIESADDED {rng.randint(1, 30)}", f"XPENDING s {group}",
     ]  # fmt: skip
-    return pick(rare if chance.random() < 0.25 else usual).encode().split()
+    return pick(rare if rng.random() < 0.25 else usual).encode().split()
 
 
 def answer(server: Oracle | InProcess, call: list[bytes]):
@@ -104,7 +104,7 @@ def described(reply: list) -> dict:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_a_busy_stream_stays_equal_and_goes_through_dump_both_ways(redis: Oracle, valkey: Oracle, seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(4):
         ours, history = InProcess(), []
         ours.context.thresholds.stream_node_max_entries = 4
@@ -112,7 +112,7 @@ def test_a_busy_stream_stays_equal_and_goes_through_dump_both_ways(redis: Oracle
         for server in (ours, redis):
             server.send([line.encode().split() for line in first])
         for _ in range(120):
-            call = some_call(chance, ours.databases[0].get(b"s").last_id & 0xFFFF)
+            call = some_call(rng, ours.databases[0].get(b"s").last_id & 0xFFFF)
             history.append(b" ".join(call).decode())
             assert answer(ours, call) == answer(redis, call), history
             assert answer(ours, FULL) == answer(redis, FULL), history

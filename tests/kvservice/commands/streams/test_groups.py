@@ -116,11 +116,11 @@ def test_keyspace_events_are_those_of_redis(ours: InProcess) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int) -> None:
-    ours, chance = InProcess(), Random(seed)
+    ours, rng = InProcess(), Random(seed)
     calls = [call for name in CALLS for call in pool_of(name)]
     db = ours.databases[0]
     for step in range(1500):
-        ours.run(*chance.choice(calls if step % 4 else stores("groups")))
+        ours.run(*rng.choice(calls if step % 4 else stores("groups")))
         keys = list(db.items())
         stored = sum(key_cost(key) + cost_of(value) for key, value in keys)
         assert db.bytes_used == stored + EXPIRY_BYTES * db.expiry_count, f"step {step}"
@@ -156,13 +156,11 @@ def test_a_consumer_with_many_entries_reads_them_again_and_goes_with_them() -> N
     assert ours.say("XPENDING before g - + 1000") == before, "a copy shares its blocks and stays as it was"
 
 
-def usual_call(chance: Random, added: int) -> str:
+def usual_call(rng: Random, added: int) -> str:
     """Return what a consumer may say next, or what changes the stream under it."""
-    entry = f"1-{chance.randint(0, added + 1)}"
-    options = chance.choice(
-        ["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 5 COUNT 40", "COUNT 01"]
-    )
-    name = chance.choice(["ann", "bob"])
+    entry = f"1-{rng.randint(0, added + 1)}"
+    options = rng.choice(["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 5 COUNT 40", "COUNT 01"])
+    name = rng.choice(["ann", "bob"])
     rare = [
         f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
         f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
@@ -170,9 +168,9 @@ def usual_call(chance: Random, added: int) -> str:
         f"XREADGROUP GROUP g {name} COUNT 2 CLAIM 9 STREAMS t >", "XACK none g 1-1", "XACK text g 1-1",
         "XREADGROUP GROUP g ann STREAMS text >", f"XNACK s g FAIL IDS 1 {entry} FORCE",
     ]  # fmt: skip
-    acked = " ".join(f"1-{number}" for number in range(max(1, added - chance.randint(1, 150)), added + 1))
+    acked = " ".join(f"1-{number}" for number in range(max(1, added - rng.randint(1, 150)), added + 1))
     usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
-    return chance.choice(rare if chance.random() < 0.2 else usual)
+    return rng.choice(rare if rng.random() < 0.2 else usual)
 
 
 @pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
@@ -181,14 +179,14 @@ def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
     compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
     twins = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
     sides = [(InProcess(), compiled), (InProcess(), twins)]
-    chance, added = Random(seed), 0
+    rng, added = Random(seed), 0
     for ours, _ in sides:
         ours.say("XGROUP CREATE s g 0 MKSTREAM")
         ours.say("SET text 1")
     for _ in range(500):
-        numbers = range(added + 1, added + 1 + chance.choice([0, 0, 0, 1, 3, 30]))
+        numbers = range(added + 1, added + 1 + rng.choice([0, 0, 0, 1, 3, 30]))
         added += len(numbers)
-        args = usual_call(chance, added).encode().split()
+        args = usual_call(rng, added).encode().split()
         states = []
         for ours, functions in sides:
             for number in numbers:

@@ -11,13 +11,13 @@ from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_7_0, REDIS_7_2, REDIS_8_8, Oracle, Server
 
 
-def history(chance: Random) -> list[list[bytes]]:
+def history(rng: Random) -> list[list[bytes]]:
     lines, added = ["DEL s", "XGROUP CREATE s g 0 MKSTREAM"], 0
     for _ in range(30):
-        entry = f"1-{chance.randint(0, added)}"
+        entry = f"1-{rng.randint(0, added)}"
         reads = [f"XREADGROUP GROUP g c COUNT {count} STREAMS s >" for count in (1, 1, 3)]
         changes = [f"XDEL s {entry}", f"XTRIM s MINID {entry}", f"XGROUP SETID s g {entry}"]
-        line = chance.choice([f"XADD s 1-{added} f v"] * 5 + reads + changes)
+        line = rng.choice([f"XADD s 1-{added} f v"] * 5 + reads + changes)
         added += line.startswith("XADD")
         lines += ["XGROUP CREATECONSUMER s g c", line, "XINFO GROUPS s"]
     return [line.encode().split() for line in lines]
@@ -32,9 +32,9 @@ def history(chance: Random) -> list[list[bytes]]:
     ],
 )
 def test_older_entries_count_as_redis_7_0_does_and_newer_ones_as_later_versions(level: int, server: Server) -> None:
-    ours, chance = InProcess(), Random(1)
+    ours, rng = InProcess(), Random(1)
     ours.context.tables.of(FeatureLevel).value = level
     with Oracle(server=server) as theirs:
         for _ in range(100):
-            calls = history(chance)
+            calls = history(rng)
             assert [*zip(calls, ours.send(calls), strict=True)] == [*zip(calls, theirs.send(calls), strict=True)]

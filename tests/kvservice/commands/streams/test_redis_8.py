@@ -146,7 +146,7 @@ def test_keys_and_values_that_look_like_new_options_need_no_new_level(line: str)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) -> None:
     """A loaded stream has no index for CLAIM, and a copy shares its blocks and producers."""
-    chance, running, loaded = Random(seed), InProcess(), InProcess()
+    rng, running, loaded = Random(seed), InProcess(), InProcess()
     for line in (f"XADD s {FUTURE_MS}-0 f 0", "XGROUP CREATE s g 0", "XGROUP CREATE s h 0"):
         running.say(line)
     for _ in range(400):
@@ -155,15 +155,15 @@ def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) ->
         for first in range(0, len(stream), 7):
             again.extend(stream.items(first, 7))
         loaded.databases[0].set(b"s", again)
-        call = some_call(chance, stream.last_id & 0xFFFF)
-        if chance.random() < 0.2:
-            call = b"XREADGROUP GROUP g ann COUNT 2 CLAIM %d STREAMS s >" % chance.randrange(40)
+        call = some_call(rng, stream.last_id & 0xFFFF)
+        if rng.random() < 0.2:
+            call = b"XREADGROUP GROUP g ann COUNT 2 CLAIM %d STREAMS s >" % rng.randrange(40)
             call = call.split()
         assert running.send([call]) == loaded.send([call]), call
         assert (again.items(), again.digest(), again.cost) == (stream.items(), stream.digest(), stream.cost), call
         assert running.databases[0].bytes_used == key_cost(b"s") + cost_of(stream), call
         assert copy.items() == pieces, call
-        running.pass_ms(chance.randrange(3))
+        running.pass_ms(rng.randrange(3))
         loaded.set_now(running.clock.now_ms)
 
 

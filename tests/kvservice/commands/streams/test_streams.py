@@ -17,38 +17,38 @@ COMPRESSED = pytest.mark.skipif(compress is no_compression, reason="only the com
 USUAL = {b"stream-node-max-entries": b"100", b"stream-node-max-bytes": b"4096"}
 
 
-def texts(chance: random.Random) -> list[bytes]:
+def texts(rng: random.Random) -> list[bytes]:
     """Return fields and values; most entries have the fields of others."""
-    size = chance.choice([1, 3, 30, 60, 62, 63, 64, 70, 130, 700])
-    value = chance.choice([chance.randbytes(size), b"%d" % (chance.choice([1, -1]) << chance.randrange(70))])
-    return chance.choice([[b"f", value], [b"f", value], [b"name", value, value, b"1"], [b"f", b"", b"g", value]])
+    size = rng.choice([1, 3, 30, 60, 62, 63, 64, 70, 130, 700])
+    value = rng.choice([rng.randbytes(size), b"%d" % (rng.choice([1, -1]) << rng.randrange(70))])
+    return rng.choice([[b"f", value], [b"f", value], [b"name", value, value, b"1"], [b"f", b"", b"g", value]])
 
 
-def conversation(chance: random.Random) -> list[list[bytes]]:
+def conversation(rng: random.Random) -> list[list[bytes]]:
     """Return commands that make a long stream, delete from it and trim it."""
     ids: list[bytes] = []
     commands: list[list[bytes]] = []
     milliseconds = sequence = 1
     for _ in range(600):
-        match chance.randrange(40):
+        match rng.randrange(40):
             case 0 | 1 | 2:
-                commands.append([b"XDEL", b"k", *chance.sample(ids, min(len(ids), 5)), b"0-9"])
+                commands.append([b"XDEL", b"k", *rng.sample(ids, min(len(ids), 5)), b"0-9"])
             case 3:
                 commands.append([b"XDEL", b"k", *ids[-1:], b"0-9"])
             case 4:
-                trimmed = [b"MAXLEN", b"~", b"%d" % max(0, len(ids) - chance.randrange(400))]
-                commands.append([b"XTRIM", b"k", *trimmed, *chance.choice([[], [], [b"LIMIT", b"150"]])])
+                trimmed = [b"MAXLEN", b"~", b"%d" % max(0, len(ids) - rng.randrange(400))]
+                commands.append([b"XTRIM", b"k", *trimmed, *rng.choice([[], [], [b"LIMIT", b"150"]])])
             case 5:
-                commands.append([b"XTRIM", b"k", b"MINID", b"~", chance.choice([*ids, b"5"])])
+                commands.append([b"XTRIM", b"k", b"MINID", b"~", rng.choice([*ids, b"5"])])
             case 6:
-                commands.append([b"XTRIM", b"k", b"MINID", chance.choice([*ids[:50], b"5"])])
+                commands.append([b"XTRIM", b"k", b"MINID", rng.choice([*ids[:50], b"5"])])
             case _:
-                if chance.random() < 0.3:
-                    milliseconds += chance.choice([1, 100, 5000, 1 << 33])
-                    sequence = chance.choice([0, 1, 1 << 20])
+                if rng.random() < 0.3:
+                    milliseconds += rng.choice([1, 100, 5000, 1 << 33])
+                    sequence = rng.choice([0, 1, 1 << 20])
                 sequence += 1
                 ids.append(b"%d-%d" % (milliseconds, sequence))
-                commands.append([b"XADD", b"k", ids[-1], *texts(chance)])
+                commands.append([b"XADD", b"k", ids[-1], *texts(rng)])
         commands.append([b"XLEN", b"k"])
     return commands
 
@@ -101,8 +101,8 @@ def test_each_change_of_a_stream_is_told(ours: InProcess) -> None:
 def test_entries_of_every_size_are_answered_as_they_came(ours: InProcess) -> None:
     sizes = [0, 1, 255, 256, 65_535, 65_536]
     entries = [
-        (b"%d-%d" % (number, chance), [bytes([65 + number]) * size for size in sizes[: 2 * number]])
-        for number, chance in ((1, 0), (2, 10**9), (3, (1 << 64) - 1))
+        (b"%d-%d" % (number, rng), [bytes([65 + number]) * size for size in sizes[: 2 * number]])
+        for number, rng in ((1, 0), (2, 10**9), (3, (1 << 64) - 1))
     ]
     entries += [(b"%d-7" % ((1 << 64) - 1 - 40_000 + pairs), [b"x", b""] * pairs) for pairs in (7, 8, 40_000)]
     for entry_id, its_texts in entries:
@@ -125,13 +125,13 @@ def test_an_entry_is_added_in_the_same_way_whether_anybody_listens_or_not(option
     """Who listens for events keeps commands from the compiled way."""
     other = InProcess()
     other.context.on_event = lambda _kind, _name, _key: None
-    chance = random.Random(1)
+    rng = random.Random(1)
     for _ in range(3000):
-        entry_id = chance.choice([b"*"] * 9 + [b"%d-*" % ours.clock.now_ms])
-        entry = texts(chance)[: chance.choice([4] * 20 + [0, 1])]
-        command = [b"XADD", b"k", *chance.choice(options).encode().split(), entry_id, *entry]
+        entry_id = rng.choice([b"*"] * 9 + [b"%d-*" % ours.clock.now_ms])
+        entry = texts(rng)[: rng.choice([4] * 20 + [0, 1])]
+        command = [b"XADD", b"k", *rng.choice(options).encode().split(), entry_id, *entry]
         assert ours.send([command, [b"XLEN", b"k"]]) == other.send([command, [b"XLEN", b"k"]])
-        for side in (ours, other) if chance.random() < 0.2 else ():
+        for side in (ours, other) if rng.random() < 0.2 else ():
             side.pass_ms(1)
     left, right = (side.context.db for side in (ours, other))
     assert left.get(b"k").digest() == right.get(b"k").digest()

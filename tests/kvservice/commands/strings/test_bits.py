@@ -21,35 +21,33 @@ from tests.harness.oracle import Oracle
 EDGES = [0, 1, 7, 8, 9, 8 * PIECE_BYTES - 1, 8 * PIECE_BYTES, 8 * PIECE_BYTES + 1, 16 * PIECE_BYTES - 3]
 
 
-def some_operations(chance: random.Random) -> list[bytes]:
+def some_operations(rng: random.Random) -> list[bytes]:
     """Return arguments of BITFIELD, now and then a wrong one."""
     words: list[bytes] = []
-    for _ in range(chance.randrange(5, 40)):
-        sign, bits = chance.choice([(b"i", chance.randint(1, 64)), (b"u", chance.randint(1, 63))])
+    for _ in range(rng.randrange(5, 40)):
+        sign, bits = rng.choice([(b"i", rng.randint(1, 64)), (b"u", rng.randint(1, 63))])
         kind = b"%b%d" % (sign, bits)
-        place = b"%b%d" % (chance.choice([b"", b"#"]), chance.randrange(300 if chance.random() < 0.9 else 9000))
-        operand = b"%d" % chance.choice(
-            [0, 1, -1, 2**63 - 1, -(2**63), chance.getrandbits(bits), -chance.getrandbits(9)]
-        )
-        words += chance.choice(
+        place = b"%b%d" % (rng.choice([b"", b"#"]), rng.randrange(300 if rng.random() < 0.9 else 9000))
+        operand = b"%d" % rng.choice([0, 1, -1, 2**63 - 1, -(2**63), rng.getrandbits(bits), -rng.getrandbits(9)])
+        words += rng.choice(
             [
                 [b"GET", kind, place],
                 [b"set", kind, place, operand],
                 [b"INCRBY", kind, place, operand],
-                [b"OVERFLOW", chance.choice([b"wrap", b"SAT", b"FAIL"])],
+                [b"OVERFLOW", rng.choice([b"wrap", b"SAT", b"FAIL"])],
             ]
         )
-    if chance.random() < 0.1:
-        words[chance.randrange(len(words))] = chance.choice([b"x", b"u64", b"i65", b"-1", b"#-1", b"4294967296", b""])
+    if rng.random() < 0.1:
+        words[rng.randrange(len(words))] = rng.choice([b"x", b"u64", b"i65", b"-1", b"#-1", b"4294967296", b""])
     return words
 
 
 @pytest.mark.skipif(bitfield.bits_compiled is None, reason="the compiled modules are not built or not wanted here")
 def test_many_operations_of_bitfield_do_what_a_few_do(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for turn in range(600):
-        words = some_operations(chance)
-        name = chance.choice([b"BITFIELD", b"BITFIELD", b"BITFIELD_RO"])
+        words = some_operations(rng)
+        name = rng.choice([b"BITFIELD", b"BITFIELD", b"BITFIELD_RO"])
         results = []
         for least in (0, 1 << 30):
             monkeypatch.setattr(bitfield, "COMPILED_ARGUMENTS_MIN", least)
@@ -93,8 +91,8 @@ def test_a_single_bit_is_found_across_pieces(bit: int, at: int) -> None:
 
 @pytest.mark.parametrize(("word", "operator"), [(b"AND", and_), (b"OR", or_), (b"XOR", xor)])
 def test_strings_are_combined_byte_by_byte_across_pieces(word: bytes, operator: object) -> None:
-    chance = random.Random(7)
-    long, short = chance.randbytes(2 * PIECE_BYTES + 5), chance.randbytes(PIECE_BYTES + 3)
+    rng = random.Random(7)
+    long, short = rng.randbytes(2 * PIECE_BYTES + 5), rng.randbytes(PIECE_BYTES + 3)
     padded = short.ljust(len(long), b"\x00")
     assert callable(operator)
     expected = bytes(operator(left, right) for left, right in zip(long, padded, strict=True))

@@ -109,10 +109,10 @@ def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> Non
 
 @pytest.mark.parametrize("name", ["set", "delex", "delifeq", "msetex", "increx"])
 def test_a_conditional_write_is_accounted_for_and_changes_nothing_if_it_fails(ours: InProcess, name: str) -> None:
-    chance = Random(name)
+    rng = Random(name)
     for _ in range(40):
-        ours.run(*compare_and_set_calls.STORE(chance))
-        before, command = image(ours), [name.encode(), *NEWER[name](chance)]
+        ours.run(*compare_and_set_calls.STORE(rng))
+        before, command = image(ours), [name.encode(), *NEWER[name](rng)]
         reply = ours.run(*command)
         if isinstance(reply, ErrorReply) or reply == 0:
             assert image(ours) == before, command

@@ -35,24 +35,24 @@ GROUPS = ("string", "bitmap", "generic")
 ABOUT_TRANSACTIONS = (b"MULTI", b"MULTI", b"EXEC", b"EXEC", b"DISCARD", b"UNWATCH", b"WATCH", b"WATCH", b"WATCH")
 
 
-def conversation_of(chance: Random) -> list[tuple[str, list[bytes]]]:
+def conversation_of(rng: Random) -> list[tuple[str, list[bytes]]]:
     """Return what three clients say in turn."""
     # Redis 7.0 answers some commands on collections otherwise than 7.2 (tests/kvservice/commands/comparison).
     names = {name for name in set(ARGUMENTS) - TELLS_MORE if TABLE.by_name[name.upper().encode()].group in GROUPS}
     calls = [call for name in sorted(names) for call in pool_of(name)[::7]]
     said: list[tuple[str, list[bytes]]] = []
     for _ in range(120):
-        name = chance.choice(ABOUT_TRANSACTIONS)
-        about = [name, *chance.sample(KEYS, 2)] if name == b"WATCH" else [name]
-        call = chance.choice((about, about, chance.choice(stores()), chance.choice(calls)))
-        said.append((chance.choice("abc"), call))
+        name = rng.choice(ABOUT_TRANSACTIONS)
+        about = [name, *rng.sample(KEYS, 2)] if name == b"WATCH" else [name]
+        call = rng.choice((about, about, rng.choice(stores()), rng.choice(calls)))
+        said.append((rng.choice("abc"), call))
     return said
 
 
 def test_generated_clients_are_answered_as_by_redis() -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")
-    chance = Random(7)
+    rng = Random(7)
     seen: Counter[bytes] = Counter()
     with Oracle() as oracle:
         for _ in range(CONVERSATIONS):
@@ -60,7 +60,7 @@ def test_generated_clients_are_answered_as_by_redis() -> None:
             theirs = {name: oracle.connect() for name in "abc"}
             oracle.send([[b"FLUSHALL"]])
             said: list[str] = []
-            for client, call in conversation_of(chance):
+            for client, call in conversation_of(rng):
                 ours.send(client, call)
                 [(_, reply)] = ours.received()
                 [expected] = theirs[client].send([call])

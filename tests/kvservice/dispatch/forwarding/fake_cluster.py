@@ -298,32 +298,32 @@ def handing_over() -> NotLeading:
     return NotLeading("n1")
 
 
-def moves(cluster: FakeCluster, chance: random.Random) -> None:
+def moves(cluster: FakeCluster, rng: random.Random) -> None:
     """Do one thing that can happen at any time."""
-    name = chance.choice(list(cluster.benches))
+    name = rng.choice(list(cluster.benches))
     links = cluster.links
-    match chance.randrange(13):
+    match rng.randrange(13):
         case 0 | 1:
             cluster.benches[name].turn()
         case 2 | 3 | 4 if links:
-            link = chance.choice(links)
-            chance.choice([link.open, link.carry, link.send, link.arrive, link.answer, link.come_back, link.carry])()
+            link = rng.choice(links)
+            rng.choice([link.open, link.carry, link.send, link.arrive, link.answer, link.come_back, link.carry])()
         case 5 | 6 if cluster.benches[cluster.leader].node.queued:
             cluster.commit(1)
         case 7:
             cluster.end_rounds()
         case 8:
-            cluster.learn(name, chance.randint(1, 3))
-        case 9 if links and chance.random() < 0.3:
-            chance.choice(links).cut()
-        case 10 if chance.random() < 0.3:
-            cluster.elect(name, surviving=chance.randint(0, 4))
+            cluster.learn(name, rng.randint(1, 3))
+        case 9 if links and rng.random() < 0.3:
+            rng.choice(links).cut()
+        case 10 if rng.random() < 0.3:
+            cluster.elect(name, surviving=rng.randint(0, 4))
             for other in cluster.benches:
-                if chance.random() < 0.5:
+                if rng.random() < 0.5:
                     cluster.tell(other)
         case 11:
             cluster.tell(name)
-            if chance.random() < 0.1:
+            if rng.random() < 0.1:
                 cluster.give_up(name)
         case _:
             cluster.pass_time()

@@ -171,7 +171,7 @@ def test_a_follower_that_is_behind_forwards_its_calls(cluster: FakeCluster, attr
     assert request_for(cluster, peer, "GET k").batches
     setattr(n2.node, attribute, value)
     link_from(cluster, "n2").carry()
-    assert peer.away == 1
+    assert peer.forwarded_calls == 1
     assert not request_for(cluster, n2.peer(), "INCR k").batches
 
 

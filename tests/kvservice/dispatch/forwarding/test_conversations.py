@@ -35,12 +35,12 @@ class Caller:
         self.number = number
         self.asked: list[str] = []
 
-    def ask(self, chance: random.Random) -> None:
+    def ask(self, rng: random.Random) -> None:
         """Send one chunk of one to three commands."""
         lines = []
-        for _ in range(chance.randint(1, 3)):
+        for _ in range(rng.randint(1, 3)):
             place = len(self.asked)
-            line = chance.choice(
+            line = rng.choice(
                 [f"APPEND {self.key} {self.number:02d}{place:03d}"] * 3
                 + [f"GET {self.key}"] * 2
                 + [f"STRLEN {self.key} extra", f"CLIENT SETNAME n{place}", "CLIENT GETNAME", f"ECHO e{place}"]
@@ -109,24 +109,24 @@ def text_of(reply: Reply) -> bytes:
 
 
 def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches: bool = False) -> tuple[int, int, int]:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     cluster = FakeCluster(adds_origin_headers=adds_origin_headers, sends_batches=sends_batches)
     cluster.elect("n1")
     cluster.tell_all()
     callers = [Caller(bench, number) for number, bench in enumerate(list(cluster.benches.values()) * 2)]
     for _ in range(steps):
-        if chance.random() < 0.3:
-            chance.choice(callers).ask(chance)
-        elif sends_batches and chance.random() < 0.2:
+        if rng.random() < 0.3:
+            rng.choice(callers).ask(rng)
+        elif sends_batches and rng.random() < 0.2:
             # After a refused batch, its sender forwards its calls for a while.
-            refusing = chance.random() < 0.2
+            refusing = rng.random() < 0.2
             cluster.turn()
             for link in [*cluster.links]:
                 link.open()
                 with patch.object(ReceivedBatches, "_take", return_value=False) if refusing else nullcontext():
                     link.send()
         else:
-            moves(cluster, chance)
+            moves(cluster, rng)
     cluster.tell_all()
     for _ in range(5):
         cluster.settle()
@@ -139,7 +139,7 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
         told_unknown, told_refused = caller.check(bytes(final))
         unknown += told_unknown
         refused += told_refused
-        assert (caller.peer.pending, caller.peer.away, caller.peer.held) == (0, 0, False)
+        assert (caller.peer.pending, caller.peer.forwarded_calls, caller.peer.held) == (0, 0, False)
     for bench in cluster.benches.values():
         assert bench.replica.forwarder.calls_pending == 0
         assert bench.replica.forwarder.bytes_pending == 0
@@ -186,7 +186,7 @@ def test_random_conversations_with_batches_and_calls_mixed(first_seed: int) -> N
     "bug",
     [
         (ReceivedBatches, "received", "batch.refusals == self._refusals and ", ""),
-        (router.Router, "_may_batch_on_follower", "not session.away and ", ""),
+        (router.Router, "_may_batch_on_follower", "not session.forwarded_calls and ", ""),
     ],
     ids=["a batch is taken after a refusal", "a batch overtakes forwarded calls"],
 )

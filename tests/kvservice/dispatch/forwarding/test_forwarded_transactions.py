@@ -105,5 +105,5 @@ def test_a_retried_txn_with_a_read_of_one_node_gets_its_first_reply_and_the_dige
     assert replies[0][1][0] == 1
     assert replies == [replies[0]] * 3
     machines = [bench.machine for bench in cluster.benches.values()]
-    assert len({(machine.digests.value, machine.once.digest) for machine in machines}) == 1
-    assert [machine.once.answers() for machine in machines] == [leader.machine.once.answers()] * 3
+    assert len({(machine.digests.value, machine.request_ids.digest) for machine in machines}) == 1
+    assert [machine.request_ids.answers() for machine in machines] == [leader.machine.request_ids.answers()] * 3

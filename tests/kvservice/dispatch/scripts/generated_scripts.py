@@ -30,22 +30,20 @@ ENDS = (b"return r", b"return r", b"return r[1]", b"return #r", b"return {#r, r}
 """What Lua calls a table differs each time, so the last of them gives only what is no table."""
 
 
-def scripts(chance: Random, count: int) -> list[Call]:
+def scripts(rng: Random, count: int) -> list[Call]:
     """Return calls of EVAL, of its forms, and some that store something."""
     pool = [call for name in sorted(set(ARGUMENTS) - TELLS_MORE) for call in pool_of(name)[::7]]
-    return [_script(chance, pool) if chance.random() < 0.8 else chance.choice(stores()) for _ in range(count)]
+    return [_script(rng, pool) if rng.random() < 0.8 else rng.choice(stores()) for _ in range(count)]
 
 
-def _script(chance: Random, pool: list[Call]) -> Call:
+def _script(rng: Random, pool: list[Call]) -> Call:
     lines = [b"local r = {}"]
     arguments: Call = []
-    for _ in range(chance.randint(1, 4)):
-        call = chance.choice((chance.choice(pool), chance.choice(stores())))
-        lines.append(
-            chance.choice(LINES) % (b"unpack(ARGV, %d, %d)" % (len(arguments) + 1, len(arguments) + len(call)))
-        )
+    for _ in range(rng.randint(1, 4)):
+        call = rng.choice((rng.choice(pool), rng.choice(stores())))
+        lines.append(rng.choice(LINES) % (b"unpack(ARGV, %d, %d)" % (len(arguments) + 1, len(arguments) + len(call))))
         arguments += call
-    end = chance.choice(ENDS)
+    end = rng.choice(ENDS)
     lines.append(b"if type(r[#r]) == 'table' then return r end " + end if b"tostring" in end else end)
-    name = chance.choice((b"EVAL", b"EVAL", b"EVAL", b"EVAL_RO"))
-    return [name, b"\n".join(lines), b"2", *chance.sample(KEYS, 2), *arguments]
+    name = rng.choice((b"EVAL", b"EVAL", b"EVAL", b"EVAL_RO"))
+    return [name, b"\n".join(lines), b"2", *rng.sample(KEYS, 2), *arguments]

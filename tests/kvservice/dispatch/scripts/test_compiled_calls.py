@@ -93,8 +93,8 @@ class Node:
 @pytest.mark.parametrize("seed", range(4))
 def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, and seed 3 keyspace events."""
-    chance, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
-    names = chance.sample(EVERY_COMMAND, 40)
+    rng, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
+    names = rng.sample(EVERY_COMMAND, 40)
     if seed == 1:
         monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 1)
         monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 2)
@@ -105,12 +105,12 @@ def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
             node.machine.databases[0].in_order(10**6)
 
     def some_call():
-        if (kind := chance.random()) < 0.7:
-            return some_command(chance, 5)
-        return chance.choice(RARE if kind < 0.8 else stores() if kind < 0.85 else whole_pool_of(chance.choice(names)))
+        if (kind := rng.random()) < 0.7:
+            return some_command(rng, 5)
+        return rng.choice(RARE if kind < 0.8 else stores() if kind < 0.85 else whole_pool_of(rng.choice(names)))
 
     for stamp_ms in range(START_MS, START_MS + 4000, 20):
-        scripts = [(chance.random() < 0.1, [some_call() for _ in range(4)]) for _ in range(chance.randint(1, 4))]
+        scripts = [(rng.random() < 0.1, [some_call() for _ in range(4)]) for _ in range(rng.randint(1, 4))]
         for compiled, plain in zip(*[node.run(stamp_ms, scripts) for node in nodes], strict=True):
             assert compiled == plain, scripts
     for node in nodes:

@@ -386,7 +386,7 @@ def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica(
     bench.run(bench.peer(), "PING")
     assert [peer.taken() for peer in peers] == [[1], [1], [2]]
     twin = replica_of(bench)
-    assert twin.once.digest == bench.machine.once.digest != 0
+    assert twin.request_ids.digest == bench.machine.request_ids.digest != 0
     assert twin.is_equal(bench.machine)
 
 

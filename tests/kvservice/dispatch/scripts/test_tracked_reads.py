@@ -166,17 +166,17 @@ def update_cache(cache, client, asked):
 
 @pytest.mark.parametrize("seed", range(60))
 def test_no_cache_stays_stale_whatever_happens_between_the_nodes(cluster, seed):
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     clients = [(Client(cluster, name, ""), {}, []) for name in cluster.benches]
     for number in range(400):
-        client, cache, asked = chance.choice(clients)
-        key, other = chance.choice("abc"), chance.choice("abc")
-        if number < 380 and len(asked) < 3 and chance.random() < 0.3:
-            read = chance.choice([[], [f"GET {key}"], [f"SET {other} {number}", f"GET {key}"]])
+        client, cache, asked = rng.choice(clients)
+        key, other = rng.choice("abc"), rng.choice("abc")
+        if number < 380 and len(asked) < 3 and rng.random() < 0.3:
+            read = rng.choice([[], [f"GET {key}"], [f"SET {other} {number}", f"GET {key}"]])
             command = script(*read) if len(read) > 1 else f"FCALL get 0 {key}" if read else f"SET {key} {number}"
             client.send(command)
             asked.append(key if read else None)
-        moves(cluster, chance)
+        moves(cluster, rng)
         update_cache(cache, client, asked)
     cluster.tell_all()
     for _ in range(2):

@@ -93,11 +93,11 @@ def test_the_patterns_of_many_users_are_compiled_once(monkeypatch):
 
 
 def test_the_node_and_the_digest_follow_the_table():
-    bench, chance = Bench(), random.Random(1)
+    bench, rng = Bench(), random.Random(1)
     table, rights = bench.machine.tables.of(UserTable), bench.replica.this_node.rights
     for _ in range(200):
-        name, rules = chance.choice([b"a", b"b", b"default"]), chance.choice([b"", b"on", b"off", b"on ~*"])
-        match chance.randrange(8):
+        name, rules = rng.choice([b"a", b"b", b"default"]), rng.choice([b"", b"on", b"off", b"on ~*"])
+        match rng.randrange(8):
             case 0:
                 table.replace_all({name: b"on nopass"})
             case 1:

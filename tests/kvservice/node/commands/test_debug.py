@@ -145,17 +145,17 @@ def test_the_same_data_has_the_digest_that_redis_gives_it(
 
 @pytest.mark.parametrize("seed", range(12))
 def test_collections_have_the_digests_that_redis_gives_them(permissive: Oracle, seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     ours = caller()
     db = ours.node.machine.databases[0]
     permissive.send([[b"SELECT", b"0"], [b"FLUSHALL"]])
     keys = [b"k%d" % number for number in range(10)]
     large = [[b"HSET", b"k", *(b"%d" % number for number in range(2 * LONG_FROM))]]
     for key in keys:
-        commands = large if key == keys[0] else generated(chance)
+        commands = large if key == keys[0] else generated(rng)
         *_, payload = permissive.send([*commands, [b"RENAME", b"k", key], [b"DUMP", key]])
         db.set(key, restored(bulk_of(payload), EncodingLimits({})))
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             permissive.send([[b"EXPIRE", key, b"100000"]])
             db.set_expiry(key, db.clock.now_ms + 1000)
     for command in ([b"DEBUG", b"DIGEST"], [b"DEBUG", b"DIGEST-VALUE", *keys, b"missing"]):

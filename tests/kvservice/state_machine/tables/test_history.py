@@ -74,12 +74,12 @@ def test_the_compiled_module_keeps_what_python_keeps() -> None:
 
 
 def test_plain_sets_are_noted_as_their_function_notes_them() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     (plain, plain_kept), (one_by_one, kept) = watched(), watched()
     for _ in range(200):
-        keys = [b"{t}%d" % chance.randrange(6) for _ in range(6)]
-        others = [[b"APPEND", keys[0], b"x"], [b"PEXPIRE", keys[1], b"%d" % chance.choice([1, 900])], [b"DEL", keys[2]]]
-        sets = [[b"SET", key, chance.choice([b"1", b"text"])] for key in keys]
+        keys = [b"{t}%d" % rng.randrange(6) for _ in range(6)]
+        others = [[b"APPEND", keys[0], b"x"], [b"PEXPIRE", keys[1], b"%d" % rng.choice([1, 900])], [b"DEL", keys[2]]]
+        sets = [[b"SET", key, rng.choice([b"1", b"text"])] for key in keys]
         for hearing in (plain, one_by_one):
             machine, spec = hearing.machine, TABLE.by_name[b"SET"]
             hearing.now_ms += 5

@@ -101,7 +101,7 @@ def test_a_walk_gives_the_tables_of_the_moment_it_began_in_slices() -> None:
     assert fresh.tables.of(Notes).notes == {number: b"text %d" % number for number in range(1_000)}
     assert fresh.tables.digest == digest != ours.tables.digest
     assert fresh.databases[0].get(b"a") == 2
-    assert len(fresh.once) == 1
+    assert len(fresh.request_ids) == 1
     assert max(len(found[3]) for found in map(msgspec.msgpack.decode, chunks) if len(found) == 4) == 100
 
 

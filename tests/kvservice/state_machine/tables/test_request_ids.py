@@ -94,7 +94,7 @@ def test_nodes_that_replay_remember_what_the_proposer_does() -> None:
     for line, request_id in (("INCR k", "a"), ("INCR k", "a"), ("APPEND k x", "b"), ("INCR k", "c"), ("INCR k", "c")):
         proposer.run(line, request_id)
         follower.replay(line, request_id)
-    assert follower.machine.once.answers() == proposer.machine.once.answers()
+    assert follower.machine.request_ids.answers() == proposer.machine.request_ids.answers()
     assert follower.machine.digests.value == proposer.machine.digests.value
     assert follower.run("APPEND k x", "b") == 2, "the first answer, after a failover"
 
@@ -104,7 +104,7 @@ def test_a_replayed_write_goes_to_its_database() -> None:
     proposer.run("SET k v", "a", 2)
     follower.replay("SET k v", "a", 2)
     assert follower.get(b"k", 2) == b"v"
-    assert follower.machine.once.answers() == proposer.machine.once.answers()
+    assert follower.machine.request_ids.answers() == proposer.machine.request_ids.answers()
 
 
 def test_the_oldest_answers_go_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,10 +130,10 @@ def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.Monke
 
 def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 12)
-    chance, table = random.Random(1), RequestIdTable()
+    rng, table = random.Random(1), RequestIdTable()
     expected: list[Answer] = []
     for step in range(3_000):
-        slot, request_id = chance.randrange(8), b"%d" % chance.randrange(40)
+        slot, request_id = rng.randrange(8), b"%d" % rng.randrange(40)
         if step % 7 == 0:
             table.remove_slots([slot])
             expected = [answer for answer in expected if answer.slot != slot]
@@ -143,7 +143,7 @@ def test_answers_of_other_shards_go_by_their_time_also_after_a_snapshot(monkeypa
                 loaded.load(answer)
             table.take(loaded)
         elif not table.knows(request_id):
-            expected.append(Answer(request_id, b"", b"", slot, 9 + step // 4 - chance.choice([0, chance.randrange(9)])))
+            expected.append(Answer(request_id, b"", b"", slot, 9 + step // 4 - rng.choice([0, rng.randrange(9)])))
             table.load(expected[-1])
             if len(expected) > 12:
                 expected.remove(min(expected, key=lambda answer: answer.stamp_ms))
