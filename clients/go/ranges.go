@@ -21,7 +21,7 @@ func Key(key string) Keys { return Keys{one: &key} }
 // Prefix means all keys that begin so.
 func Prefix(prefix string) Keys { return Keys{prefix: prefix} }
 
-// Between means the keys from first up to end, exclusive, in byte order; with an empty end all from first on.
+// Between selects the keys from first, inclusive, to end, exclusive, in byte order. An empty end means no upper bound.
 func Between(first, end string) Keys {
 	return Keys{bounds: &kvv1.KeyRange{First: []byte(first), End: []byte(end)}}
 }
@@ -89,8 +89,8 @@ func (c *Client) Range(ctx context.Context, keys Keys, how RangeOptions) iter.Se
 	}
 }
 
-// DeleteRange removes keys atomically and returns how many were removed. The limit removes only that many, from the
-// start. With 0, a range may have up to 100,000 keys.
+// DeleteRange removes keys atomically and returns how many were removed. If limit is positive, only the first
+// limit keys are removed. If it is 0, the range must have at most 100,000 keys.
 func (c *Client) DeleteRange(ctx context.Context, keys Keys, limit uint32) (uint64, error) {
 	if keys.one != nil {
 		return 0, errOneKey
@@ -106,8 +106,8 @@ func (c *Client) DeleteRange(ctx context.Context, keys Keys, limit uint32) (uint
 }
 
 // CompareAndSwap stores a string if the key has the expected value, and returns whether it did. If not, it returns the
-// string that is there instead. Nil as the expected string says that the key must not exist; nil as the value removes
-// the key. Options say when the key expires, and nothing else.
+// string that is there instead. A nil expected value requires that the key does not exist, and a nil new value deletes
+// the key. Only expiry options apply.
 func (c *Client) CompareAndSwap(
 	ctx context.Context, key string, expected, value []byte, options ...SetOption,
 ) (bool, []byte, error) {

@@ -56,7 +56,7 @@ async def adopt(sources: ShardSources, endpoints: Sequence[str], *, is_confirmed
         source = sources.source_at(endpoint)
         state = await _state_of(source)
         if state.shard in new:
-            raise UsageError(f"{endpoint} is shard {state.shard} too; name one node of each new shard")
+            raise UsageError(f"{endpoint} is a second node of shard {state.shard}; name one node of each new shard")
         new[state.shard], states[state.shard] = source, state
     plan = _newest(states)
     living = {number: source for number, source in new.items() if _is_adopted(states[number])}

@@ -72,8 +72,11 @@ class LongValues:
 
 def waiting_keys(databases: Sequence[Database]) -> int:
     """Return how many keys of flushed databases, and large collections, are not freed yet."""
-    flushed = sum(sum(map(len, values)) for db in databases for values, _expires in db.retired)
-    return flushed + sum(len(db.dropped) for db in databases)
+    return sum(_waiting_flushed_keys(db) + len(db.dropped) for db in databases)
+
+
+def _waiting_flushed_keys(db: Database) -> int:
+    return sum(sum(map(len, values)) for values, _expires in db.retired)
 
 
 def waiting_bytes(databases: Sequence[Database]) -> int:
@@ -82,9 +85,17 @@ def waiting_bytes(databases: Sequence[Database]) -> int:
     return flushed + sum(value.cost for db in databases for value in db.dropped)
 
 
+def freed_count(db: Database) -> int:
+    """Return how many flushed keys and deleted large collections were freed: ``lazyfreed_objects`` of INFO.
+
+    A flushed key is added to ``flushed_keys`` when it is flushed, and a large collection when it is freed.
+    """
+    return db.flushed_keys - _waiting_flushed_keys(db)
+
+
 def reset_freed_count(db: Database) -> None:
-    """Reset ``lazyfreed_objects`` of INFO, which is ``flushed_keys`` minus the keys that are still waiting."""
-    db.flushed_keys = waiting_keys([db])
+    """Make ``freed_count`` start again from 0."""
+    db.flushed_keys = _waiting_flushed_keys(db)
 
 
 def has_pending_frees(db: Database) -> bool:
@@ -124,14 +135,21 @@ def _free_last(db: Database) -> bool:
 
 def _free_dropped(db: Database, budget: int) -> int:
     blocks = min(db.dropped[-1].cost // BLOCK_BYTES, BLOCKS_A_SLICE)
-    return budget - 1 - blocks // BLOCKS_PER_KEY if _free_last(db) else 0
+    is_last_owner = _references_to_last(db.dropped) <= _UNSHARED
+    if not _free_last(db):
+        return 0
+    db.flushed_keys += is_last_owner
+    return budget - 1 - blocks // BLOCKS_PER_KEY
 
 
 def _queue_large(db: Database, values: Iterable[Value]) -> None:
     """Queue the large collections among flushed values, so that they are not freed all at once."""
     if not FREED_IN_PARTS.isdisjoint(map(type, values)):
         collections = [cast("Collection", value) for value in values if type(value) in FREED_IN_PARTS]
-        db.free_lazily([value for value in collections if value.cost > LARGE_BYTES])
+        large = [value for value in collections if value.cost > LARGE_BYTES]
+        db.free_lazily(large)
+        # They are counted again when they are freed.
+        db.flushed_keys -= len(large)
 
 
 def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:

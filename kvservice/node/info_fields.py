@@ -19,6 +19,7 @@ from importlib.metadata import PackageNotFoundError, version
 from itertools import chain
 from typing import Final, NamedTuple
 
+from kvservice.keyspace.lazy_free import freed_count
 from kvservice.node.acl.checks import CHANNEL as OF_CHANNEL
 from kvservice.node.acl.checks import COMMAND, KEY
 from kvservice.node.acl.log import AUTH
@@ -175,7 +176,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_lazyfree_pending_objects", "Flushed keys and deleted large collections that are not freed yet."),
         Figure("lazyfree_pending_bytes", lambda r: r.bytes_to_free,
                "redan_lazyfree_pending_bytes", "Estimated memory that awaits lazy free."),
-        Figure("lazyfreed_objects", lambda r: sum(each.flushed_keys for each in r.databases) - r.keys_to_free),
+        Figure("lazyfreed_objects", lambda r: sum(map(freed_count, r.databases))),
     ],
     # Snapshots stand where Redis has RDB, the log where it has the AOF. A write or sync of the log that fails stops the
     # node, so a node that answers has had none.
@@ -238,9 +239,9 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("total_commands_processed", lambda r: r.stats.commands_processed),
         Figure("instantaneous_ops_per_sec", lambda r: int(r.stats.operations_rate.per_second)),
         Figure("total_net_input_bytes", lambda r: r.stats.net_input_bytes,
-               "redan_network_receive_bytes_total", "Bytes received from clients."),
+               "redan_network_receive_bytes_total", "Bytes received from Redis clients, not over gRPC or HTTP."),
         Figure("total_net_output_bytes", lambda r: r.stats.net_output_bytes,
-               "redan_network_transmit_bytes_total", "Bytes sent to clients."),
+               "redan_network_transmit_bytes_total", "Bytes sent to Redis clients, not over gRPC or HTTP."),
         Figure("total_net_repl_input_bytes", lambda r: r.stats.peers.received_bytes),
         Figure("total_net_repl_output_bytes", lambda r: r.stats.peers.sent_bytes),
         Figure("instantaneous_input_kbps", lambda r: r.stats.input_rate.per_second / 1024),
@@ -420,7 +421,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                lambda r: sum(bool(each.problem) for each in r.shards.shards) if r.shards else None,
                "redan_shards_unreachable", "Shards in use that have no connection or no leader; only with shards."),
         Figure("shards_plan_done", lambda r: r.shards.is_done if r.shards else None,
-               "redan_shards_plan_done", "1 when every slot is where the plan wants it; only with shards."),
+               "redan_shards_plan_done", "1 if every slot is on its planned shard; only with shards."),
         Figure("shards_slots_to_move", lambda r: r.shards.slots_to_move if r.shards else None,
                "redan_shards_slots_to_move", "Slots that the plan has yet to move; only with shards."),
     ],

@@ -209,7 +209,7 @@ class Config(BaseModel):
         "data directory is empty or damaged.",
     )  # fmt: skip
     shard: Whole = _cluster(
-        0, "Number of the shard that this node's cluster is. A cluster without shards is shard 0.", ge=0, le=31,
+        0, "This node's shard. A cluster without shards is shard 0; any other shard also needs home.", ge=0, le=31,
     )  # fmt: skip
     home: Addresses = _cluster(
         (), "Peer addresses of members of shard 0, as host:port,…. Every other shard needs them, to register and to "
@@ -256,8 +256,9 @@ class Config(BaseModel):
         "the port of cluster_tls_addr.",
     )  # fmt: skip
     heartbeat_interval_ms: Whole = _cluster(
-        100, "Interval between the leader's heartbeats.", unit="milliseconds", ge=10, le=10_000
-    )
+        100, "Interval between the leader's heartbeats; at most half of election_timeout_ms.",
+        unit="milliseconds", ge=10, le=10_000,
+    )  # fmt: skip
     election_timeout_ms: Whole = _cluster(
         400, "How long a node waits without a message from the leader before it starts an election. The actual wait "
         "is random, between this value and 1.5 times this value. Use the same value on every node.",
@@ -505,11 +506,11 @@ class Config(BaseModel):
         if self.election_timeout_ms < 2 * self.heartbeat_interval_ms:
             raise ValueError(
                 f"election_timeout_ms ({self.election_timeout_ms}) is less than twice heartbeat_interval_ms "
-                f"({self.heartbeat_interval_ms}): one late heartbeat would be an election"
+                f"({self.heartbeat_interval_ms}): one late heartbeat would cause an election"
             )
         for name in ("cluster_secret", "cluster_secret_alternate"):
             if 0 < (length := len(getattr(self, name))) < SECRET_CHARACTERS_MIN:
-                raise ValueError(f"{name} has {length} characters, and {SECRET_CHARACTERS_MIN} are the least")
+                raise ValueError(f"{name} has {length} characters, but needs at least {SECRET_CHARACTERS_MIN}")
         if len({self.peer_tls_cert is None, self.peer_tls_key is None, self.peer_tls_ca is None}) > 1:
             raise ValueError("peer_tls_cert, peer_tls_key and peer_tls_ca are set together, or none of them")
 

@@ -238,7 +238,7 @@ def parse_permissions(value: object) -> str:
     """Read permissions of a file as chmod takes them, in octal digits; return them without leading zeros."""
     text = str(value).strip()
     if isinstance(value, bool) or not _PERMISSIONS.fullmatch(text):
-        raise ValueError("no permissions; write them as chmod takes them, 0 to 777")
+        raise ValueError("not a file mode; use octal digits from 0 to 777, as for chmod")
     return text.lstrip("0") or "0"
 
 

@@ -111,5 +111,5 @@ class Reports:
     def _claimed(self, link: Link, payload: bytes) -> None:
         claims = _decode_claims(payload)
         if link.is_inbound or not all(0 <= claim.first <= claim.last < SLOTS for claim in claims):
-            raise ValueError("the claims are not those of the dialed shard, or name no slots")
+            raise ValueError("slot claims arrived on an inbound connection, or have an invalid slot range")
         self._map.claimed(link.shard, claims)

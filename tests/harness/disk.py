@@ -109,7 +109,7 @@ class FaultyDisk:
 
     @property
     def names_pending(self) -> int:
-        """How many changes of names are not durable."""
+        """The number of directory changes that are not synced yet."""
         return len(self._pending)
 
     @property

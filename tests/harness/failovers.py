@@ -140,7 +140,7 @@ class Trial:
         leader, _ = self.leader()
         return [node for node in self.reachable() if node is not leader]
 
-    # ---- what is done
+    # ---- actions on the cluster
 
     def joining(self, name: str) -> ClusterNode:
         """Return a node, not started, that will join."""
@@ -357,7 +357,7 @@ def damage_log(trial: Trial) -> Fault:
         def repair() -> None:
             _start(node)
             assert node.has_said("damage_set_aside")
-            # It says so with its next tick, and may be ready before.
+            # The node logs this on its next tick, which can be after it is ready.
             trial.cluster.until(lambda: node.has_said("quarantine_ended"), f"{node.name} to end its quarantine")
 
         return repair

@@ -190,7 +190,7 @@ class NamespaceCluster(ClusterProcesses):
 
 
 class ReachableCluster(NamespaceCluster):
-    """Three nodes in namespaces, whose clients are in a fourth. This thread is in it, with all that it starts.
+    """Three nodes, each in a network namespace. The calling thread and what it starts run in a fourth, as clients.
 
     gRPC's threads are not, so only other processes may make gRPC calls.
     """

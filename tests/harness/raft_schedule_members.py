@@ -163,7 +163,7 @@ class Member:
         self.is_up = False
 
     def advance(self) -> None:
-        """Process Readies until there are none."""
+        """Handle the core's pending output (``Ready`` batches) until none is left."""
         for _ in range(100):
             ready = self.raft.ready()
             if ready is not None:

@@ -9,9 +9,9 @@ Layout of a script::
     n1 stores term 1, vote n1
     …
 
-What follows a command, up to an empty line, a comment or the next command, is all that it makes happen. Words of a
-command: names, ``key=value``, ``key=(several values)``, and text in double quotes. ``quietly`` before a command leaves
-out what happens. The commands are the methods of ``Story``; each says what it takes.
+What follows a command, up to an empty line, a comment or the next command, is its whole expected output. Words of a
+command: names, ``key=value``, ``key=(several values)``, and text in double quotes. ``quietly`` before a command hides
+that output. The commands are the methods of ``Story``; each says what it takes.
 
 Guarantees: ``rewritten`` changes nothing but what follows the commands.
 """

@@ -1,4 +1,4 @@
-"""Any text for Hypothesis, without its table of all characters.
+"""A Hypothesis strategy for text that avoids building the table of all Unicode characters.
 
 `st.text()` builds that table first, which takes each new checkout, and each process of its first run, 5 s.
 """

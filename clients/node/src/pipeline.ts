@@ -156,12 +156,12 @@ class Batches {
     return this.waiting.every((position) => this.#at(position).runsOnce);
   }
 
-  /** Note that nothing will be sent any more: `why` is the result of what was never sent. */
+  /** Give up: fail each waiting command that has no result yet with `why`. */
   gaveUp(why: RedanError): void {
     for (const position of this.waiting) this.results[position] ??= why;
   }
 
-  /** Say of reads that nothing was done, whatever became of them. */
+  /** Mark the errors of reads as not applied, because a read changes nothing. */
   settle(): void {
     this.results.forEach((result, position) => {
       if (result instanceof RedanError && onlyReads(this.#at(position).words)) this.results[position] = ofRead(result);

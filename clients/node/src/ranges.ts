@@ -5,7 +5,7 @@ import { encoded, type Text } from './values.js';
 /** All keys that begin so, or those from `start` up to `end`, exclusive; a bound that is left out is none. */
 export type Keys = { prefix: Text } | { start?: Text; end?: Text };
 
-/** Return the field of a request that says which keys are meant; nothing if none are given. */
+/** Build a request's prefix or range field, or an empty object if neither is given. */
 export function keysOf(keys: Keys): object {
   const { prefix, start, end } = keys as { prefix?: Text; start?: Text; end?: Text };
   if (start === undefined && end === undefined) return prefix === undefined ? {} : { prefix: encoded(prefix) };

@@ -77,7 +77,7 @@ class CoordinationRequests(RequestIds):
         )
 
     def lock(self, name: Text, lease_id: int, wait: float) -> Call[int | None]:
-        """Take a lock for a lease; read the token, None if another lease holds it."""
+        """Build a Lock call. Its result is the token, or None if another lease holds the lock."""
         request = kv_pb2.LockRequest(name=encoded(name), lease_id=lease_id, wait=duration(wait) if wait else None)
         # For the same lease the answer is the same.
         return Call(

@@ -120,7 +120,7 @@ class RangeRequests(RequestIds):
 
 
 def keys_between(prefix: Text | None, start: Text | None, end: Text | None) -> dict[str, Any]:
-    """Return the field that says which keys are meant, nothing if none are given. Raise ValueError for too many."""
+    """Build a request's prefix or range field, if any. Raise ValueError for a prefix with start or end."""
     if start is None and end is None:
         return {} if prefix is None else {"prefix": encoded(prefix)}
     if prefix is not None:

@@ -28,10 +28,10 @@ const NODE_AT_FAULT: [&str; 8] = [
     "DIVERGED",
     "SHARD_UNREACHABLE",
 ];
-/// These do not pass by themselves. With the last two the write was done, and a repetition gets the same error.
+/// Errors that a retry cannot fix. With the last two the write was applied, and a retry gets the same error.
 const LASTING: [&str; 3] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"];
-/// Only the command itself answers these, when it runs. The cluster remembers the answer for the request id: so the first
-/// attempt came to the same. Any other refusal may precede the look at the request id, and tells nothing of that attempt.
+/// Errors from running the command. They are stored under the request id, so a retry that gets one shows that the first
+/// attempt got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt.
 const FIRST_ANSWER: [&str; 5] = ["WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"];
 
 /// Timeouts and backoff.

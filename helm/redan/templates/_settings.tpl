@@ -7,8 +7,8 @@
 {{- end }}
 {{ end -}}
 
-{{- /* Defaults that fit the container's memory limit, half of which is meant for maxmemory. A script can take three
-times its limit, and all clients together twice theirs. No limit exceeds the node's own default. */ -}}
+{{- /* Derives defaults from the container's memory limit, leaving half for maxmemory. A script can use three times
+script_memory_max, and client buffers twice their limits. No limit exceeds the node's own default. */ -}}
 {{- define "redan.memoryBounds" -}}
 {{- with get (get (.Values.resources | default dict) "limits" | default dict) "memory" -}}
 {{- $share := div (include "redan.bytes" . | int64) (mul 16 1024 1024) -}}

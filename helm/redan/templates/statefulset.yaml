@@ -29,7 +29,7 @@ spec:
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ .Values.persistence.retention.whenDeleted }}
-    {{- /* Earlier charts had Delete as their default, which --reuse-values and copies of their values.yaml keep. */}}
+    {{- /* Delete must be confirmed: it was the default of earlier charts, which --reuse-values would carry over. */}}
     whenScaled: {{ if .Values.persistence.retention.confirmDeleteWhenScaled }}{{ .Values.persistence.retention.whenScaled }}{{ else }}Retain{{ end }}
   {{- end }}
   template:

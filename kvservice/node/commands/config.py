@@ -143,7 +143,7 @@ class _Wanted:
         except ConfigSetError as refused:
             raise RequestError(str(refused)) from refused
         if has_others and tried.value_bytes_max > max(node.config.value_bytes_max, CLUSTER_VALUE_BYTES_MAX):
-            raise _refusal("proto-max-bulk-len", f"a cluster carries at most {CLUSTER_VALUE_BYTES_MAX} bytes")
+            raise _refusal("proto-max-bulk-len", f"a cluster allows at most {CLUSTER_VALUE_BYTES_MAX} bytes")
         if is_shared:
             for name, _value in settings:
                 if name in self.of_cluster:

@@ -235,7 +235,7 @@ command.refuse(
     positions=KeySpec(1, 1), keys="OW update", runs_as=b"RESTORE",
 )  # fmt: skip
 def restore_asking(_call: ServerCall, _args: Args) -> Reply:
-    """Runs RESTORE, for a MIGRATE from a Redis Cluster.
+    """Same as RESTORE; a Redis Cluster node sends it during MIGRATE.
 
     Only a script gets here, because its commands do not pass admission.
     """

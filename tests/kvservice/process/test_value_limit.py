@@ -26,7 +26,7 @@ def test_a_new_cluster_refuses_the_setting(tmp_path: Path) -> None:
 def test_a_member_takes_the_largest_setting_that_is_carried_and_no_larger_one(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, "--election-timeout-ms", "2000") as cluster:
         for node in cluster.running():
-            with pytest.raises(redis.ResponseError, match=r"'proto-max-bulk-len'.*carries at most 33554432 bytes"):
+            with pytest.raises(redis.ResponseError, match=r"'proto-max-bulk-len'.*allows at most 33554432 bytes"):
                 node.client().config_set("proto-max-bulk-len", "33mb")
             assert node.client().config_set("proto-max-bulk-len", "32mb")
         client = cluster.followers()[0].client()

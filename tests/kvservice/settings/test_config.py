@@ -235,7 +235,7 @@ def test_a_file_without_a_secret_does_not_mean_that_there_is_none(tmp_path: Path
 
 def test_a_cluster_secret_that_is_too_short_is_refused_without_being_shown() -> None:
     (problem,) = refused({"cluster_secret": "hunter2-hunter2"})
-    assert problem.endswith("cluster_secret has 15 characters, and 16 are the least")
+    assert problem.endswith("cluster_secret has 15 characters, but needs at least 16")
     assert "hunter2" not in problem
     assert load_config({"cluster_secret": "hunter2-hunter2-"}, {}).config.cluster_secret == "hunter2-hunter2-"
 

@@ -183,6 +183,19 @@ def test_keys_of_a_flushed_database_are_told_until_they_are_freed() -> None:
     assert fields(caller)["lazyfreed_objects"] == "0"
 
 
+@pytest.mark.parametrize("removal", ["UNLINK large", "FLUSHALL"])
+def test_lazyfreed_objects_counts_a_large_collection_once_and_never_decreases(removal) -> None:
+    caller = Caller()
+    caller.say("SADD large " + " ".join(f"member-{number}" for number in range(60_000)))
+    caller.say(removal)
+    counts = [int(fields(caller)["lazyfreed_objects"])]
+    while free_slice(caller.node.machine.databases, 10):
+        counts.append(int(fields(caller)["lazyfreed_objects"]))
+    counts.append(int(fields(caller)["lazyfreed_objects"]))
+    assert (counts[0], counts[-1]) == (0, 1)
+    assert counts == sorted(counts)
+
+
 def test_what_waits_for_the_disk_is_told() -> None:
     caller = Caller()
     caller.node.consensus.bytes_pending = 77
