@@ -149,8 +149,8 @@ const (
 	// Linearizable reads reflect every write that was acknowledged before they began; the default, unless nodes are set
 	// otherwise.
 	Linearizable ReadMode = kvv1.ReadMode_READ_MODE_LINEARIZABLE
-	// Stale reads reflect the local state of the node, which may be out of date: at once, and also while there is no
-	// leader.
+	// Stale reads reflect the local state of the node, which may be out of date. This needs no leader and no round
+	// trip.
 	Stale ReadMode = kvv1.ReadMode_READ_MODE_STALE
 )
 
@@ -285,12 +285,12 @@ func invokeOnce[Q any, R answer](ctx context.Context, c *Client, call method[Q, 
 	return invoke(ctx, c, false, call, request)
 }
 
-// invoke makes a call, as often as is safe; runsOnce says that twice is the same as once.
+// invoke makes a call and retries it while that is safe; runsOnce means that it is idempotent.
 func invoke[Q any, R answer](ctx context.Context, c *Client, runsOnce bool, call method[Q, R], request Q) (R, error) {
 	return invokeWithin(ctx, c, newAttempts(&c.options, time.Now()), runsOnce, call, request)
 }
 
-// await makes a call that the server may answer after a while, which comes on top of the client's time limits.
+// await makes a call that may block for some time, which is added to the client's timeouts.
 func await[Q any, R answer](
 	ctx context.Context, c *Client, wait time.Duration, runsOnce bool, call method[Q, R], request Q,
 ) (R, error) {
@@ -349,7 +349,7 @@ func (c *Client) pause(ctx context.Context, attempts *attempts, address string, 
 	}
 }
 
-// find returns the node to ask: the leader, as far as anybody who answers knows it.
+// find returns the node to ask: the leader, if any reachable node knows it.
 func (c *Client) find(ctx context.Context, attempts *attempts) string {
 	if address := c.routes.chosen(); address != "" {
 		return address
@@ -408,7 +408,7 @@ func (c *Client) connection(address string) (*grpc.ClientConn, *Error) {
 	if found := c.connections[address]; found != nil {
 		return found, nil
 	}
-	// No proxy of the environment stands between, and a node that comes back is reached within a second.
+	// Proxy environment variables are ignored, and a restarted node is reached within a second.
 	made, err := grpc.NewClient(
 		"passthrough:///"+address,
 		grpc.WithTransportCredentials(c.options.transport),

@@ -128,7 +128,7 @@ func (c *Client) ListPop(ctx context.Context, key string, end ListEnd, count uin
 }
 
 // ListWait takes a value from the first list that has any, and waits for one if there is none. It returns the key of
-// the list and the value, which is nil if none came in time. It is not retried if its outcome is unknown.
+// the list and the value, which is nil if none arrived in time. It is not retried if its outcome is unknown.
 func (c *Client) ListWait(ctx context.Context, wait time.Duration, end ListEnd, keys ...string) (string, []byte, error) {
 	request := &kvv1.ListPopRequest{
 		Database: c.options.database, Keys: encoded(keys), End: end, Wait: durationpb.New(wait),

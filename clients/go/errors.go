@@ -13,7 +13,7 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// What may be concluded from an error; errors.Is tells.
+// The classes of errors, for use with errors.Is.
 var (
 	// ErrRejected: the same request fails again.
 	ErrRejected = errors.New("rejected")
@@ -75,7 +75,7 @@ func (e *Error) Is(target error) bool {
 // Unwrap returns the error of the context that ended the call, if one did.
 func (e *Error) Unwrap() error { return e.cause }
 
-// errorOfCall returns what the error of a call says; what is not known to be harmless has an unknown outcome.
+// errorOfCall converts the error of a call; an error that is not known to be harmless has an unknown outcome.
 func errorOfCall(err error) *Error {
 	said := status.Convert(err)
 	found := &Error{Code: said.Code(), Message: said.Message(), outcome: ErrOutcomeUnknown}
@@ -114,7 +114,7 @@ func errorOfCall(err error) *Error {
 	return found
 }
 
-// errorOfCommand returns what one command of a pipeline was answered with.
+// errorOfCommand returns the outcome of one command of a pipeline.
 func errorOfCommand(failed *kvv1.CommandError) *Error {
 	found := &Error{
 		Code:     codes.Code(failed.GetCode()), //nolint:gosec // a canonical code

@@ -12,7 +12,7 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// longestWait is how long one call waits for a lock; the next goes on.
+// longestWait is how long one call waits for a lock; a longer wait takes several calls.
 const longestWait = 24 * time.Hour
 
 // Lease is a TTL that keys and locks share, renewed for as long as the program runs.
@@ -141,7 +141,7 @@ func (l *Lease) lock(ctx context.Context, name string, wait time.Duration) (uint
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })()
-	// For the same lease the answer is the same: so the call may be retried.
+	// The call is idempotent for the same lease, so it may be retried.
 	response, err := await(ctx, l.client, max(wait, 0), true, kvv1.KVServiceClient.Lock, request)
 	if err != nil {
 		return 0, err
@@ -254,7 +254,7 @@ func (c *Client) Leases(ctx context.Context) iter.Seq2[uint64, error] {
 
 // LockState is the state of a lock.
 type LockState struct {
-	// LeaseID and Token are those of the holder; 0 if nobody does.
+	// LeaseID and Token are those of the holder; 0 if the lock is free.
 	LeaseID, Token uint64
 	// Waiting is how many wait for it.
 	Waiting uint32

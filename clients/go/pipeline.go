@@ -16,7 +16,7 @@ const (
 	// commandsPerMessage is where the server's own cost of a message no longer shows; it takes 10,000.
 	commandsPerMessage = 500
 	bytesPerMessage    = 512 << 10
-	// messagesPerStream is what one attempt has time for also on a slow machine; the next stream follows at once.
+	// messagesPerStream fits into one attempt's timeout even on a slow machine; the rest uses further streams.
 	messagesPerStream = 20
 )
 
@@ -35,7 +35,7 @@ type queued struct {
 	onlyReads bool
 }
 
-// Result is what one command of a pipeline was answered with.
+// Result is the outcome of one command of a pipeline.
 type Result struct {
 	// Value is the reply, as Execute returns it.
 	Value any
@@ -278,7 +278,7 @@ func (b *batches) broke(failure *Error, messages [][]int) *Error {
 	return failure
 }
 
-// gaveUp notes that nothing will be sent any more: why is the result of what was never sent.
+// gaveUp fails each command that was never sent with why.
 func (b *batches) gaveUp(why *Error) {
 	for _, position := range b.waiting {
 		if b.results[position].Err == nil {

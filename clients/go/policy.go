@@ -27,15 +27,15 @@ func mayPass(err *Error) bool {
 	return false
 }
 
-// isSafe reports whether a request that failed may be retried. runsOnce says that twice is the same as once: a read, or
-// a write with a request id, which the cluster runs once however often it comes.
+// isSafe reports whether a request that failed may be retried. runsOnce means that it is idempotent: a read, or
+// a write with a request id, which the cluster runs once however often it is sent.
 func isSafe(err *Error, runsOnce bool) bool {
 	return mayPass(err) && (runsOnce || err.outcome == ErrNotApplied)
 }
 
-// isFirstAnswer reports whether an error is one that only the command itself answers, when it runs. The cluster
-// remembers it for the request id: so the first attempt came to the same. Any other refusal may precede the look at the
-// request id, and tells nothing of the first attempt.
+// isFirstAnswer reports whether an error can only come from running the command. The cluster
+// stores it under the request id, so the first attempt got it too. Other errors can occur before the id is
+// looked up, and say nothing about the first attempt.
 func isFirstAnswer(err *Error) bool {
 	switch err.Reason {
 	case "WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG":
@@ -64,8 +64,8 @@ func afterUnknown(unknown, err *Error) *Error {
 	}
 }
 
-// ofRead returns the error to report for a request that only reads and failed: nothing was done, whatever became of the
-// call.
+// ofRead returns the error to report for a request that only reads and failed: a read is never applied, whatever the
+// outcome of the call.
 func ofRead(err *Error) *Error {
 	if err.outcome != ErrOutcomeUnknown {
 		return err
@@ -103,7 +103,7 @@ type attempts struct {
 	waits  time.Duration
 	failed int
 	chance func() float64
-	// onlyReads says that nothing is done, whatever becomes of the call.
+	// onlyReads means that it changes nothing, whatever the outcome of the call.
 	onlyReads bool
 	// unknown is what the last attempt of unknown outcome failed with.
 	unknown *Error
@@ -125,12 +125,12 @@ func (a *attempts) limit(now time.Time) time.Duration {
 	return max(time.Millisecond, min(a.options.attemptTimeout+a.waits, a.ends.Sub(now)))
 }
 
-// probe returns how long a node that is asked now gets to say who leads.
+// probe returns the timeout for asking a node who the leader is.
 func (a *attempts) probe(now time.Time) time.Duration {
 	return min(a.options.attemptTimeout/3, a.limit(now))
 }
 
-// told returns the error to report of an attempt that failed, if it is the last one.
+// told returns the error to report if this failed attempt is the last one.
 func (a *attempts) told(err *Error) *Error {
 	told := afterUnknown(a.unknown, err)
 	if err.outcome == ErrOutcomeUnknown {

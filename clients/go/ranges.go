@@ -8,7 +8,7 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// Keys says which keys are meant: all with its zero value.
+// Keys selects keys; its zero value selects all.
 type Keys struct {
 	prefix string
 	bounds *kvv1.KeyRange

@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// avoidFor is about as long as a node needs to start anew, and longer than an election.
+	// avoidFor is about as long as a node needs to restart, and longer than an election.
 	avoidFor    = 2 * time.Second
 	defaultPort = "7400"
 )
 
-// routes know the nodes: the leader is asked if it is known, for any other node has to ask it too. The addresses that the
-// caller gave are never forgotten: those that the cluster tells may lead nowhere from here.
+// routes choose the node for a call: the leader if it is known, because any other node would forward to it. The
+// addresses that the caller gave are never forgotten: those that the cluster advertises may be unreachable from here.
 type routes struct {
 	mutex   sync.Mutex
 	given   []string
@@ -99,7 +99,7 @@ func (r *routes) failed(address string, now time.Time) {
 	}
 }
 
-// learned notes what the node at an address said of the cluster, and returns the node to ask.
+// learned records the cluster status that the node at an address returned, and returns the node to ask.
 func (r *routes) learned(address string, status *clusterv1.StatusResponse, now time.Time) string {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
@@ -127,7 +127,7 @@ func (r *routes) use(address string) string {
 	return address
 }
 
-// answered notes a response: in a new term there may be a new leader, which has to be found out.
+// answered records a response's term; after a new term, the leader is looked up again.
 func (r *routes) answered(header *kvv1.ResponseHeader) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()

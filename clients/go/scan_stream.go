@@ -41,8 +41,8 @@ func (c *Client) ScanStream(ctx context.Context, what ScanOptions) iter.Seq2[Ent
 	}
 }
 
-// scanAt yields the keys of one stream, and moves the token of the request on. It returns nil when no more are wanted
-// or left. The stream has no expiry time: a node may be silent for long where few keys match, and the connection
+// scanAt yields the keys of one stream, and moves the token of the request on. It returns nil after the last page or
+// at the limit. The stream has no expiry time: a node may be silent for long where few keys match, and the connection
 // notices a dead one.
 func (c *Client) scanAt(
 	ctx context.Context, address string, request *kvv1.ScanStreamRequest, yield func(Entry, error) bool,

@@ -31,7 +31,7 @@ const (
 	ScoreIfLess ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_LESS
 )
 
-// Range says which members are meant: all with its zero value, or those by one of the three.
+// Range selects members: all with its zero value, or those in one of three kinds of range.
 type Range struct {
 	Rank  *kvv1.RankRange
 	Score *kvv1.ScoreRange

@@ -13,7 +13,7 @@ type Comparison = kvv1.CompareResult
 const (
 	// Equal says that both are the same.
 	Equal Comparison = kvv1.CompareResult_COMPARE_RESULT_UNSPECIFIED
-	// NotEqual says that the string at the key is another one, or that there is none.
+	// NotEqual says that the string at the key is different or missing.
 	NotEqual Comparison = kvv1.CompareResult_COMPARE_RESULT_NOT_EQUAL
 	// Greater says that the string at the key comes later in byte order.
 	Greater Comparison = kvv1.CompareResult_COMPARE_RESULT_GREATER

@@ -152,7 +152,7 @@ func changeOf(told *kvv1.KeyChange) Change {
 	}
 }
 
-// receive takes the next response, from whatever node.
+// receive takes the next response, from any node.
 func (w *Watch) receive() error {
 	var attempts *attempts
 	for w.ctx.Err() == nil {
@@ -246,7 +246,7 @@ func (w *Watch) choose(attempts *attempts) (string, error) {
 	return "", w.compacted
 }
 
-// check looks whether a node that has nothing to tell would hear of changes: one that is cut off knows no leader.
+// check verifies that a silent node still receives changes: a partitioned one knows no leader.
 func (w *Watch) check(limit time.Duration) *Error {
 	status, failure := w.client.askStatus(w.ctx, w.address, limit)
 	if failure != nil && failure.Code == codes.PermissionDenied {

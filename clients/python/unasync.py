@@ -47,7 +47,7 @@ WORDS: Final = (
 
 
 def main() -> None:
-    """Write the files, or tell whether they are what would be written."""
+    """Write the files, or return whether they are up to date."""
     for awaited_name, waiting_name in FILES:
         text = (PACKAGE / awaited_name).read_text(encoding="utf-8")
         for awaited, waiting in WORDS:

@@ -70,7 +70,7 @@ export interface SetOptions {
 
 /**
  * The consistency of a read. `linearizable`: it reflects every write that was acknowledged before. `stale`: it reflects
- * the local state of the node, which may be out of date, at once and also while there is no leader.
+ * the local state of the node, which may be out of date, but needs no leader and no round trip.
  */
 export type ReadMode = 'linearizable' | 'stale';
 
@@ -140,7 +140,7 @@ export interface LeaseInfo {
   locks: Buffer[];
 }
 
-/** The state of a lock: 0 if nobody holds it. */
+/** The state of a lock: 0 if the lock is free. */
 export interface LockInfo {
   leaseId: bigint;
   token: bigint;
@@ -445,7 +445,7 @@ export class Client extends Collections {
   /**
    * Return an iterator of the changes of a key, of all with a prefix, or of those from `start` up to `end`, exclusive:
    * from now on, or from a `position` on. If its node fails, it resumes on another one, without missing or repeating a
-   * change. It throws CompactedError for changes that no node keeps any more.
+   * change. It throws CompactedError for changes that no node has retained.
    */
   watch(options: ({ key: Text } | Keys) & WatchOptions): Watch {
     return new Watch(this.#connections, this.#scope.database, { ...this.#how, ...options });

@@ -81,7 +81,7 @@ const SET_CONDITIONS = {
   ifPresent: 'SET_CONDITION_IF_PRESENT',
 } as const;
 
-/** Return the fields of a request for a deadline after so many ms, or at a time. */
+/** Return the fields of a request for an expiry, given in ms from now or as a time. */
 function deadline(when: number | Date) {
   return when instanceof Date ? { expireAt: timestamp(when) } : { ttl: duration(when) };
 }
@@ -90,7 +90,7 @@ export abstract class Collections {
   /** Make a call that changes nothing. */
   protected abstract read<Response extends Answer>(call: Unary<Response>): Promise<Response>;
   /**
-   * Make a call that writes; with `waits` the server may take so many ms longer, and it is not retried if its outcome
+   * Make a call that writes; with `waits` the server may block for that many ms, and it is not retried if its outcome
    * is unknown.
    */
   protected abstract write<Response extends Answer>(call: Unary<Response>, waits?: number): Promise<Response>;

@@ -16,7 +16,7 @@ import type { Transport } from './tls.js';
 
 /** The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB. */
 const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
-/** No proxy of the environment stands between; a node that comes back is reached within a second. */
+/** Proxy environment variables are ignored; a restarted node is reached within a second. */
 const CHANNEL_OPTIONS = {
   'grpc.enable_http_proxy': 0,
   'grpc.initial_reconnect_backoff_ms': 50,
@@ -61,7 +61,7 @@ export class Connections {
     for (const [name, limit] of Object.entries(limits)) {
       if (!(limit > 0)) throw new RangeError(`${name} is ${limit}, and has to be greater than 0 ms`);
     }
-    // gRPC would say so as well, with the password in its error.
+    // gRPC would refuse it too, but with the password in its error.
     if (user === undefined && !/^[ -~]*$/.test(password)) {
       throw new RangeError('the password has characters that gRPC cannot carry: it takes printable ASCII');
     }
@@ -152,7 +152,7 @@ export class Connections {
     await sleep(attempts.pauseAfter(failure, Date.now(), runsOnce));
   }
 
-  /** Return the node to ask: the leader, as far as anybody who answers knows it. */
+  /** Return the node to ask: the leader, if any reachable node knows it. */
   async find(attempts: Attempts): Promise<string> {
     if (this.#routes.target) return this.#routes.target;
     const candidates = this.#routes.candidates(Date.now());

@@ -7,9 +7,9 @@ import type { CommandError__Output } from './generated/redan/kv/v1/CommandError.
 import { errorInfoType, statusType } from './protos.js';
 
 const DOMAIN = 'redan';
-/** Codes that say without details that a call did nothing, and would do nothing again. */
+/** Status codes which mean, even without details, that a call was not applied and a retry would fail too. */
 const REFUSED_BY_GRPC = new Set(['INVALID_ARGUMENT', 'UNIMPLEMENTED', 'PERMISSION_DENIED', 'NOT_FOUND']);
-/** What gRPC says of a call that found no connection to leave by, at once or until its time was over. */
+/** The messages of gRPC for a call that was never sent, because there was no connection. */
 const NEVER_SENT = /^No connection established|Waiting for LB pick$/;
 
 /** Base of all errors of the client. */
@@ -36,7 +36,7 @@ export class RequestError extends RedanError {}
 /** The password is wrong or missing. */
 export class AuthenticationError extends RequestError {}
 
-/** The changes that a watch asks for are not kept any more: read the keys again, and start a new watch. */
+/** The changes that a watch asks for are no longer retained: read the keys again, and start a new watch. */
 export class CompactedError extends RequestError {}
 
 /** A lease has ended: its keys are gone, and others may hold its locks. */
@@ -59,7 +59,7 @@ function classOf(outcome: string | undefined, reason: string): ErrorClass {
   return outcome === 'rejected' ? RequestError : outcome === 'not_applied' ? NotAppliedError : OutcomeUnknownError;
 }
 
-/** Return what the status of a call says; what is not known to be harmless has an unknown outcome. */
+/** Convert the status of a call to an error; one that is not known to be harmless has an unknown outcome. */
 export function errorOfCall(failure: ServiceError): RedanError {
   const code = status[failure.code] ?? 'UNKNOWN';
   const text = failure.details || code;
@@ -76,7 +76,7 @@ export function errorOfCall(failure: ServiceError): RedanError {
   return new (REFUSED_BY_GRPC.has(code) ? RequestError : OutcomeUnknownError)(text, code);
 }
 
-/** Return what one command of a pipeline was answered with. */
+/** Return the outcome of one command of a pipeline. */
 export function errorOfCommand(failed: CommandError__Output): RedanError {
   const outcome = failed.outcome.replace('OUTCOME_', '').toLowerCase();
   const metadata = { outcome, prefix: failed.prefix };
@@ -93,7 +93,7 @@ function errorInfo(failure: ServiceError): { reason: string; metadata: Record<st
         if (info.domain === DOMAIN) return { reason: info.reason, metadata: { ...info.metadata } };
       }
     } catch {
-      // Bytes that are no details say nothing.
+      // Malformed details are ignored.
     }
   }
   return undefined;

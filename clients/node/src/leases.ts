@@ -1,7 +1,7 @@
-// Leases and locks. A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with it, and
-// locks. It is kept alive beside what the program does. If no node can be reached for too long, or the program stood still,
-// it is lost: others may hold the locks then. That is said no later than it happens, as far as this machine's clock is right
-// about seconds; the tokens of locks make sure.
+// Leases and locks. A lease ends unless it is kept alive, and so does what is held by it: keys that were stored with
+// it, and locks. It is kept alive beside what the program does. If no node can be reached for too long, or the program
+// stood still, it is lost: others may hold the locks then. The loss is reported no later than it happens, if this
+// machine's clock runs at the right rate; fencing tokens cover the rest.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -16,7 +16,7 @@ import type { UnlockResponse__Output } from './generated/redan/kv/v1/UnlockRespo
 import type { Limits } from './policy.js';
 import { duration, milliseconds, newId } from './values.js';
 
-/** How long one call waits for a lock, in ms; the next goes on. */
+/** How long one call waits for a lock, in ms; a longer wait takes several calls. */
 const LONGEST_WAIT = 86_400_000;
 
 export interface LockOptions {
@@ -91,7 +91,7 @@ export class Lease implements AsyncDisposable {
     try {
       await this.#connections.invoke(call, { runsOnce: true, limits: this.#limits });
     } catch (error) {
-      // Whom nobody hears ends by itself.
+      // If the cluster is unreachable, the lease expires by itself.
       if (error instanceof NotAppliedError || error instanceof OutcomeUnknownError) return;
       this.#lost.abort(error);
       throw error;
@@ -161,7 +161,7 @@ export class Lock implements AsyncDisposable {
         const left = Math.min(LONGEST_WAIT, Math.max(0, ends - performance.now()));
         const request = { name, leaseId: String(lease.id), ...(left > 0 && { wait: duration(left) }) };
         const call: Unary<LockResponse__Output> = (kv, ...rest) => kv.lock(request, ...rest);
-        // For the same lease the answer is the same.
+        // The call is idempotent for the same lease.
         const { acquired, token } = await connections.invoke(call, { runsOnce: true, waits: left, signal, limits });
         if (acquired) return new Lock(connections, name, lease, BigInt(token), options.lease !== undefined);
         if (performance.now() >= ends) {

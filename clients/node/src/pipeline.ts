@@ -14,7 +14,7 @@ import { type Argument, duration, encoded, isDataCommand, newId, onlyReads, type
 /** Where the server's own cost of a message no longer shows; it takes 10,000. */
 const COMMANDS_PER_MESSAGE = 500;
 const BYTES_PER_MESSAGE = 512 * 1024;
-/** What one attempt has time for also on a slow machine; the next stream follows at once. */
+/** As much as fits into one attempt's timeout even on a slow machine; the rest uses further streams. */
 const MESSAGES_PER_STREAM = 20;
 
 export interface Queued {
@@ -87,7 +87,7 @@ export class Commands {
   }
 }
 
-/** What all messages of a pipeline say. */
+/** The fields that all messages of a pipeline share. */
 export interface Scope {
   database: number;
   readMode?: ReadMode;

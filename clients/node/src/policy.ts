@@ -1,7 +1,7 @@
 // What is repeated, when and for how long: decisions only.
 //
-// A call is repeated only if nothing was done, or if doing it twice is the same as once (`runsOnce`): a read, or a write
-// with a request id, which the cluster runs once however often it comes.
+// A call is repeated only if it was not applied, or if it is idempotent (`runsOnce`): a read, or a write
+// with a request id, which the cluster runs once however often it is sent.
 
 import { NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 
@@ -18,11 +18,11 @@ const NODE_AT_FAULT = new Set([
   'DIVERGED',
   'SHARD_UNREACHABLE',
 ]);
-/** What does not pass by itself. With the last two the write was done, and a repetition gets the same error. */
+/** Errors that a retry cannot fix. With the last two the write was done, and a repetition gets the same error. */
 const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT', 'SCRIPT_FAILED_AFTER_WRITES']);
 
-/** What only the command itself answers, when it runs. The cluster remembers it for the request id: so the first attempt
- * came to the same. Any other refusal may precede the look at the request id, and tells nothing of the first attempt. */
+/** Errors that can only come from running the command. Each is stored under the request id, so the first attempt
+ * got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt. */
 const FIRST_ANSWER = new Set(['WRONG_TYPE', 'KEY_EXISTS', 'LEASE_NOT_FOUND', 'LEASE_FULL', 'RANGE_TOO_LONG']);
 
 /** Timeouts and backoff, in milliseconds. */
@@ -54,7 +54,8 @@ export function afterUnknown(unknown: OutcomeUnknownError | undefined, error: Re
 }
 
 /**
- * Return the error to report for a request that only reads and failed: nothing was done, whatever became of the call.
+ * Return the error to report for a request that only reads and failed: a read is never applied, whatever the outcome of
+ * the call.
  */
 export function ofRead(error: RedanError): RedanError {
   if (!(error instanceof OutcomeUnknownError)) return error;
@@ -75,7 +76,7 @@ export class Attempts {
   /** What the last attempt of unknown outcome failed with. */
   #unknown: OutcomeUnknownError | undefined;
 
-  /** `waits` is how many ms a node may wait before it answers; they come on top of the limits. */
+  /** `waits` is how many ms a node may wait before it answers; they are added to the timeouts. */
   constructor(limits: Limits, now: number, onlyReads = false, waits = 0) {
     this.#limits = limits;
     this.#waits = waits;
@@ -88,7 +89,7 @@ export class Attempts {
     return Math.max(1, Math.min(this.#limits.attemptTimeout + this.#waits, this.#ends - now));
   }
 
-  /** Return how long a node that is asked now gets to say who leads. */
+  /** Return the timeout for asking a node who the leader is. */
   probe(now: number): number {
     return Math.min(this.#limits.attemptTimeout / 3, this.limit(now));
   }

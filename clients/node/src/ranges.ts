@@ -1,4 +1,4 @@
-// Which keys are meant.
+// A selection of keys.
 
 import { encoded, type Text } from './values.js';
 

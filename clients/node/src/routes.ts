@@ -1,11 +1,12 @@
-// Which node to ask: the leader if it is known, for any other node has to ask it too; else any that answers.
+// Which node to ask: the leader if it is known, because any other node would forward to it; else any reachable one.
 //
-// The addresses that the caller gave are never forgotten: those that the cluster tells may lead nowhere from here.
+// The addresses that the caller gave are never forgotten: those that the cluster advertises may be unreachable from
+// here.
 
 import type { StatusResponse__Output } from './generated/redan/cluster/v1/StatusResponse.js';
 import type { ResponseHeader__Output } from './generated/redan/kv/v1/ResponseHeader.js';
 
-/** About as long as a node needs to start anew, and longer than an election. */
+/** About as long as a node needs to restart, and longer than an election. */
 const AVOID_MS = 2000;
 const DEFAULT_PORT = '7400';
 
@@ -48,7 +49,7 @@ export class Routes {
     if (this.target === address) this.target = '';
   }
 
-  /** Note what the node at an address said of the cluster; return the node to ask. */
+  /** Record the cluster status that the node at an address returned; return the node to ask. */
   learned(address: string, said: StatusResponse__Output, now: number): string {
     this.#members = said.members.map((member) => member.grpcAddress).filter((at) => at !== '');
     const term = BigInt(said.term);

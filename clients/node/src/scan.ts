@@ -1,6 +1,6 @@
-// All keys as one stream. A stream that breaks goes on at any node behind its last response, and the time limit of a call
-// counts from such a break. The stream has no deadline: a node may be silent for long where few keys match, and the
-// connection notices a dead one.
+// All keys as one stream. A stream that breaks resumes at any node after its last response, and the time limit of a
+// call counts from such a break. The stream has no deadline: a node may be silent for long where few keys match, and
+// the connection notices a dead one.
 
 import type { ServiceError } from '@grpc/grpc-js';
 

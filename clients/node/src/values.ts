@@ -37,7 +37,7 @@ export function isDataCommand(words: readonly Buffer[]): boolean {
   return words[0] !== undefined && DATA_COMMANDS.has(words[0].toString('latin1').toUpperCase());
 }
 
-/** Those among them that change nothing, whatever becomes of the call. */
+/** Those among them that change nothing, whatever the outcome of the call. */
 const READ_COMMANDS = new Set(
   `BITCOUNT BITFIELD_RO BITPOS DBSIZE DIGEST DUMP ECHO EVALSHA_RO EVAL_RO EXISTS EXPIRETIME FCALL_RO GEODIST GEOHASH
   GEOPOS GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS HEXPIRETIME HGET HGETALL HKEYS HLEN

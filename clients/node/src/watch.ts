@@ -1,5 +1,5 @@
-// Changes of keys as they happen. A watch that lost its node goes on at another one where it was: no change is missing and
-// none comes twice. It fails when no node answers within the time limit of a call; asked for the next change, it tries again.
+// Changes of keys as they happen. A watch that lost its node resumes at another one, without missing or repeating a
+// change. It fails when no node answers within the time limit of a call; asked for the next change, it tries again.
 
 import type { ClientReadableStream, ServiceError } from '@grpc/grpc-js';
 
@@ -58,21 +58,21 @@ const KINDS: Record<string, Change['kind']> = {
 export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
   readonly #connections: Connections;
   readonly #request: object;
-  /** Where the next response goes on. */
+  /** The position at which the next response starts. */
   #start: Position | undefined;
-  /** Changes that came and were not told yet. */
+  /** The received changes that were not returned yet. */
   #changes: Change[] = [];
   #stream: ClientReadableStream<WatchResponse__Output> | undefined;
   #responses: AsyncIterator<WatchResponse__Output> | undefined;
   #address = '';
-  /** What a node said that does not keep the next change; another one may. */
+  /** The error of a node that no longer has the next change; another node may still have it. */
   #compacted: CompactedError | undefined;
   /** Who was asked for it since then. */
   readonly #asked = new Set<string>();
   /** The nodes of the shard that owns the keys, which a node of another shard has named. */
   #owners: string[] = [];
   #begun: Promise<void> | undefined;
-  /** Settles when all that was asked for is told: one change is sought at a time. */
+  /** Settles when all earlier requests for a change have; they run one at a time. */
   #last: Promise<unknown> = Promise.resolve();
   #isClosed = false;
 
@@ -143,7 +143,7 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     return this.close();
   }
 
-  /** Take the next response, from whatever node. */
+  /** Take the next response, from any node. */
   async #receive(): Promise<void> {
     let attempts: Attempts | undefined;
     while (!this.#isClosed) {
@@ -203,7 +203,7 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     this.#connections.opened.add(this);
   }
 
-  /** Look whether a node that has nothing to tell would hear of changes. */
+  /** Verify that a silent node still receives changes. */
   async #check(address: string, limit: number): Promise<void> {
     const said = await this.#connections.askStatus(address, limit).catch((error: unknown) => {
       if (error instanceof RequestError) return undefined; // a user who has no right to ask may still watch

@@ -278,8 +278,8 @@ class AsyncClient(AsyncCollections):
         exclusive.
 
         It starts now, or at a position. with_previous adds the previous values. If its node fails, it resumes on
-        another one, without missing or repeating a change. Raises CompactedError for changes that no node keeps any
-        more. A with statement starts it at once, and closes it at the end.
+        another one, without missing or repeating a change. Raises CompactedError for changes that no node has
+        retained. A with statement starts it at once, and closes it at the end.
         """
         keys = keys_between(prefix, start, end)
         if (key is not None) == bool(keys):
@@ -368,7 +368,7 @@ class AsyncClient(AsyncCollections):
         await asyncio.sleep(attempts.pause_after(error, monotonic(), runs_once=runs_once))
 
     async def _find(self, attempts: Attempts) -> str:
-        """Return the node to ask: the leader, as far as anybody who answers knows it."""
+        """Return the node to ask: the leader, if any reachable node knows it."""
         if target := self._routes.target():
             return target
         candidates = self._routes.candidates(monotonic())

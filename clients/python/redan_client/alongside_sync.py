@@ -21,7 +21,7 @@ class Moment:
         self._event.set()
 
     def wait(self, seconds: float) -> bool:
-        """Wait for it at most so long; return whether it has happened."""
+        """Wait for it up to a timeout; return whether it has happened."""
         return self._event.wait(max(0.0, min(seconds, TIMEOUT_MAX)))
 
 

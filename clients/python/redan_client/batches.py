@@ -1,10 +1,10 @@
-"""Commands that are sent together, and what becomes of them over several attempts.
+"""Commands that are sent together, and their results over several attempts.
 
 Order: commands are executed in the order in which they were added, and a batch is not atomic. One that the cluster
 refused or lost is sent again after the others, if that is safe: then it may run after commands that were added later.
 
 Guarantees: each command that was answered has its result; what is sent again carries the same request id. One that once
-had an unknown outcome is not said to be "not applied" because a repetition was refused.
+had an unknown outcome is never reported as "not applied", even if a retry is refused.
 Leaves to the caller: streams, clock.
 """
 
@@ -26,7 +26,7 @@ COMMANDS_PER_MESSAGE: Final = 500
 BYTES_PER_MESSAGE: Final = 512 * 1024
 """Messages of up to 4 MiB pass everywhere by default; one command longer than this has a message of its own."""
 MESSAGES_PER_STREAM: Final = 20
-"""What one attempt has time for also on a slow machine: 10,000 commands, or 10 MiB. The next stream follows at once."""
+"""10,000 commands, or 10 MiB, fit into one attempt's timeout even on a slow machine. The rest uses further streams."""
 
 _SET_WORDS: Final[dict[SetCondition, list[bytes]]] = {"always": [], "if_absent": [b"NX"], "if_present": [b"XX"]}
 _EXPIRE_WORDS: Final[dict[ExpireCondition, list[bytes]]] = {
@@ -238,7 +238,7 @@ class Batches:
                 self._failed(at, error)
 
     def gave_up(self, error: RedanError) -> None:
-        """Note that nothing will be sent any more, because of this error: it is the result of what was never sent."""
+        """Give up, and fail each command that was never sent with this error."""
         for at in self._waiting:
             if self._results[at] is None:
                 self._results[at] = error

@@ -1,6 +1,6 @@
 """One call of the client as a value, and what all of them are made with.
 
-Guarantees: a call says whether running it twice is the same as once (``runs_once``).
+Guarantees: a call says whether it is idempotent (``runs_once``).
 Leaves to the caller: sending, and whether to repeat.
 """
 
@@ -24,7 +24,7 @@ Argument: TypeAlias = bytes | str | int | float
 """An argument of a command; numbers are sent as decimal text."""
 ReadMode: TypeAlias = Literal["linearizable", "stale"]
 """The consistency of a read. linearizable: it reflects every write that was acknowledged before. stale: it reflects the
-local state of the node, which may be out of date, at once and also while there is no leader.
+local state of the node, which may be out of date, but needs no leader and no round trip.
 """
 T = TypeVar("T")
 
@@ -113,7 +113,7 @@ def unix_ms(at: datetime) -> int:
 
 
 def expiry(ttl: float | None, at: datetime | None, keep: bool, lease_id: int | None) -> dict[str, Any]:
-    """Return the field that says when a key expires. Raise ValueError for more than one."""
+    """Return the request's expiry field. Raise ValueError for more than one."""
     if (ttl is not None) + (at is not None) + keep + (lease_id is not None) > 1:
         raise ValueError("ttl, expire_at, keep_ttl and lease_id exclude each other")
     if ttl is not None:

@@ -1,6 +1,6 @@
 """How connections to nodes are made.
 
-Guarantees: no proxy of the environment stands between; a node that comes back is reached within a second; a connection
+Guarantees: proxy environment variables are ignored; a restarted node is reached within a second; a connection
 that is silently gone is noticed within 15 seconds, and a call before that by its own time limit.
 Leaves to the caller: closing.
 Reference: gRPC core, grpc_types.h (channel arguments).

@@ -203,7 +203,7 @@ class CollectionRequests(RequestIds):
 
 
 def _range(within: Range | None) -> dict[str, Any]:
-    """Return the field that a range goes into."""
+    """Return the request field for a range."""
     if within is None:
         return {}
     return {"rank" if isinstance(within, RankRange) else "score" if isinstance(within, ScoreRange) else "text": within}

@@ -33,9 +33,9 @@ class LockInfo(NamedTuple):
     """The state of a lock."""
 
     lease_id: int
-    """The lease that holds it; 0 if nobody does."""
+    """The lease that holds it; 0 if the lock is free."""
     token: int
-    """The token of the holder; 0 if nobody holds it."""
+    """The token of the holder; 0 if the lock is free."""
     waiting: int
     """How many wait for it."""
 

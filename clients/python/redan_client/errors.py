@@ -6,9 +6,9 @@ Tree::
     RedanError
     ├── RequestError            the same request fails again
     │   ├── AuthenticationError the password is wrong or missing
-    │   ├── CompactedError      changes that a watch asks for are not kept any more
+    │   ├── CompactedError      changes that a watch asks for are no longer retained
     │   └── LeaseLostError      a lease has ended, and what it held may be held by others
-    ├── NotAppliedError         nothing was done: it is safe to ask again
+    ├── NotAppliedError         not applied: it is safe to retry
     │   └── LockHeldError       another one holds the lock
     └── OutcomeUnknownError     a write may or may not be applied
 
@@ -34,12 +34,12 @@ DETAILS_KEY: Final = "grpc-status-details-bin"
 NO_METADATA: Final[Mapping[str, str]] = MappingProxyType({})
 
 REFUSED_BY_GRPC: Final = frozenset(("INVALID_ARGUMENT", "UNIMPLEMENTED", "PERMISSION_DENIED", "NOT_FOUND"))
-"""Codes that say without details that a call did nothing, and would do nothing again."""
+"""Status codes which mean, even without details, that a call was not applied and a retry would fail too."""
 
 NEVER_SENT: Final = "failed to connect to all addresses"
 """How gRPC begins the text of a call that found no connection to leave by."""
 TLS_ALERT: Final = "Unwrap failed"
-"""All that gRPC says of an alert after the handshake, which is how TLS 1.3 refuses a client."""
+"""The only message that gRPC gives for an alert after the handshake, which is how TLS 1.3 refuses a client."""
 
 
 class RedanError(Exception):
@@ -67,7 +67,7 @@ class AuthenticationError(RequestError):
 
 
 class CompactedError(RequestError):
-    """The changes that a watch asks for are not kept any more: read the keys again, and start a new watch."""
+    """The changes that a watch asks for are no longer retained: read the keys again, and start a new watch."""
 
 
 class LeaseLostError(RequestError):
@@ -97,7 +97,7 @@ def error_of_failure(failure: Any) -> RedanError:
 
 
 def error_of_call(code: str, text: str, trailers: Iterable[tuple[str, str | bytes]]) -> RedanError:
-    """Return the error that the status of a call says."""
+    """Convert the status of a call to an error."""
     for key, value in trailers:
         if key == DETAILS_KEY and isinstance(value, bytes) and (info := _error_info(value)) is not None:
             metadata = dict(info.metadata)
@@ -118,7 +118,7 @@ def error_of_call(code: str, text: str, trailers: Iterable[tuple[str, str | byte
 
 
 def error_of_command(error: kv_pb2.CommandError) -> RedanError:
-    """Return the error that one command of a pipeline was answered with."""
+    """Return the error of one command of a pipeline."""
     outcome = kv_pb2.Outcome.Name(error.outcome).removeprefix("OUTCOME_").lower()
     kind = _BY_REASON.get(error.reason) or _BY_OUTCOME.get(outcome, OutcomeUnknownError)
     metadata = {"outcome": outcome, "prefix": error.prefix}

@@ -5,7 +5,8 @@ A lease ends unless it is kept alive, and so does what is held by it: keys that 
 kept alive alongside the program. If no node can be reached for too long, or the program was paused, it is lost: others
 may hold the locks then.
 
-Guarantees: a lease is said to be lost no later than it ends, provided that this machine's clock runs at the right rate.
+Guarantees: a lease is reported as lost no later than it ends, provided that this machine's clock runs at the right
+rate.
 Leaves to the caller: looking whether it was lost before what must not happen twice; or tokens, which make sure.
 Reference: Kleppmann, How to do distributed locking, 2016 (fencing tokens).
 """
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from redan_client.sync import Client
 
 LONGEST_WAIT: Final = 86_400.0
-"""Seconds that one call waits for a lock; the next goes on."""
+"""Seconds that one call waits for a lock; a longer wait takes several calls."""
 
 
 class Lease:

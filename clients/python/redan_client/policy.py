@@ -1,9 +1,9 @@
 """What is retried, when and for how long: decisions only, so that both clients make the same ones.
 
-Guarantees: a call is repeated only if nothing was done, or if doing it twice is the same as once: a read, or a write
-with a request id, which the cluster runs once however often it comes. A call ends within its time limit, with the last
-error that it met; once an attempt had an unknown outcome, no later refusal makes it "not applied". The pause before an
-attempt is random, up to a bound that doubles and has a limit.
+Guarantees: a call is repeated only if it was not applied, or if it is idempotent: a read, or a write
+with a request id, which the cluster runs once however often it is sent. A call ends within its time limit, with the
+last error that it met; once an attempt had an unknown outcome, no later refusal makes it "not applied". The pause
+before an attempt is random, up to a bound that doubles and has a limit.
 Leaves to the caller: clock, chance, sleeping.
 Reference: google.aip.dev/194 (retries); Exponential Backoff And Jitter, AWS Architecture Blog, 2015 (full jitter).
 """
@@ -17,7 +17,7 @@ from typing import Final
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
 
 LASTING: Final = frozenset(("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"))
-"""What does not pass by itself. With the last two the write was done, and a repetition gets the same error."""
+"""Errors that a retry cannot fix. With the last two the write was done, and a repetition gets the same error."""
 LOST_CALL: Final = frozenset(("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"))
 """How a call ends, without details, when the node or the way to it breaks."""
 NODE_AT_FAULT: Final = frozenset(
@@ -25,8 +25,8 @@ NODE_AT_FAULT: Final = frozenset(
 )
 """Reasons for which another node is asked next."""
 FIRST_ANSWER: Final = frozenset(("WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"))
-"""What only the command itself answers, when it runs. The cluster remembers it for the request id: so the first attempt
-came to the same. Any other refusal may precede the look at the request id, and tells nothing of the first attempt."""
+"""Errors that can only come from running the command. Each is stored under the request id, so the first attempt
+got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ def may_pass(error: RedanError) -> bool:
 
 
 def is_safe(error: RedanError, *, runs_once: bool) -> bool:
-    """Return whether a request that failed may be retried; ``runs_once`` says that twice is the same as once."""
+    """Return whether a request that failed may be retried; ``runs_once`` means that it is idempotent."""
     return may_pass(error) and (runs_once or isinstance(error, NotAppliedError))
 
 
@@ -73,8 +73,8 @@ def after_unknown(unknown: OutcomeUnknownError | None, error: RedanError) -> Red
 
 
 def of_read(error: RedanError) -> RedanError:
-    """Return the error to report for a request that only reads and failed: nothing was done, whatever became of the
-    call.
+    """Return the error to report for a request that only reads and failed: a read is never applied, whatever the
+    outcome of the call.
     """
     if isinstance(error, OutcomeUnknownError):
         return NotAppliedError(str(error), code=error.code, reason=error.reason, metadata=error.metadata)
@@ -100,7 +100,7 @@ class Attempts:
     ) -> None:
         self._settings = settings
         self._waits = waits
-        """Seconds that a node may wait before it answers; they come on top of what is set."""
+        """Seconds that a node may wait before it answers; they are added to the timeouts."""
         self._ends = now + settings.timeout + waits
         self._chance = chance
         """Returns a number in 0..1."""
@@ -114,7 +114,7 @@ class Attempts:
         return max(0.001, min(self._settings.attempt_timeout + self._waits, self._ends - now))
 
     def probe_seconds(self, now: float) -> float:
-        """Return how long a node that is asked now gets to say who leads."""
+        """Return the timeout for asking a node who the leader is."""
         return min(self._settings.attempt_timeout / 3, self.seconds(now))
 
     def pause_after(self, error: RedanError, now: float, *, runs_once: bool) -> float:

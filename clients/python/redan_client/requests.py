@@ -1,7 +1,7 @@
 """The calls of the client as values: which method, with what request, and what its response means in Python.
 
 Guarantees: every write carries a request id of its own, unless the caller wants none; the same value sent again is the
-same write. A call says whether running it twice is the same as once (``runs_once``).
+same write. A call says whether it is idempotent (``runs_once``).
 Leaves to the caller: sending, and whether to repeat.
 Reference: proto/redan/kv/v1/kv.proto.
 """
@@ -59,7 +59,7 @@ READ_COMMANDS: Final = frozenset(
     ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION
     """.split()  # noqa: SIM905 - a list of words
 )
-"""Those among them that change nothing, whatever becomes of the call."""
+"""Those among them that change nothing, whatever the outcome of the call."""
 
 _SET_CONDITIONS: Final[dict[SetCondition, kv_pb2.SetCondition]] = {
     "always": kv_pb2.SET_CONDITION_UNSPECIFIED,

@@ -1,7 +1,7 @@
-"""Which node to ask: the leader if it is known, for any other node has to ask it too; else any that answers.
+"""Which node to ask: the leader if it is known, because any other node would forward to it; else any reachable one.
 
 Guarantees: a node that failed is asked again only when no other is left, or after ``AVOID_SECONDS``. The addresses that
-the caller gave are never forgotten, whatever the cluster says of its own: those may lead nowhere from here.
+the caller gave are never forgotten, because those that the cluster advertises may be unreachable from here.
 Leaves to the caller: asking for Status, and the time.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 from redan_client.stubs import cluster_pb2, kv_pb2
 
 AVOID_SECONDS: Final = 2.0
-"""About as long as a node needs to start anew, and longer than an election."""
+"""About as long as a node needs to restart, and longer than an election."""
 DEFAULT_PORT: Final = 7400
 
 
@@ -37,7 +37,7 @@ class Routes:
         if not self._given:
             raise ValueError("at least one address is needed")
         self._members: list[str] = []
-        """Addresses of members, as the cluster told them."""
+        """Addresses of members, as the cluster advertises them."""
         self._avoided: dict[str, float] = {}
         """Address → until when."""
         self._target = ""
@@ -59,7 +59,7 @@ class Routes:
             self._target = ""
 
     def learned(self, address: str, status: cluster_pb2.StatusResponse, now: float) -> None:
-        """Note what the node at an address said of the cluster."""
+        """Record the cluster status that the node at an address returned."""
         self._members = [member.grpc_address for member in status.members if member.grpc_address]
         self._term = max(self._term, status.term)
         self._target = address

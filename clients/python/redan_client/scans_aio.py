@@ -1,6 +1,6 @@
 """All keys as one stream, for asyncio.
 
-Guarantees: a stream that breaks goes on at any node behind its last response. It fails when no node answers within the
+Guarantees: a stream that breaks resumes at any node after its last response. It fails when no node answers within the
 time limit of a call, which counts from the first failure after a response.
 Leaves to the connection: noticing a node that stands still. A node may be silent for long where few keys match.
 Reference: proto/redan/kv/v1/kv.proto (ScanStream).

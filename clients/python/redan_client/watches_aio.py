@@ -1,8 +1,8 @@
 """Changes of keys as they happen, for asyncio.
 
-Guarantees: a watch that lost its node goes on at another one where it was: no change is missing and none comes twice.
+Guarantees: a watch that lost its node resumes at another one, without missing or repeating a change.
 It fails when no node answers within the time limit of a call; asking for the next change then tries again.
-Leaves to the caller: reading the keys anew after CompactedError.
+Leaves to the caller: reading the keys again after CompactedError.
 Reference: proto/redan/kv/v1/kv.proto (Watch).
 """
 
@@ -38,15 +38,15 @@ class AsyncWatch:
     def __init__(self, client: AsyncClient, request: kv_pb2.WatchRequest) -> None:
         self._client = client
         self._request = request
-        """What to go on with: its start moves on with the responses."""
+        """The request to resume with; each response updates its start."""
         self._changes: deque[Change] = deque()
-        """Those that came and were not told yet."""
+        """The received changes that were not returned yet."""
         self._address = ""
         self._call: Any = None
         self._responses: Any = None
         """The stream of the call; None while there is none."""
         self._compacted: CompactedError | None = None
-        """What a node said that does not keep the next change; another one may."""
+        """The error of a node that no longer has the next change; another node may still have it."""
         self._asked: set[str] = set()
         """Who was asked for it since then."""
         self._owners: list[str] = []
@@ -92,7 +92,7 @@ class AsyncWatch:
         return Position(self._request.start.index, self._request.start.place)
 
     async def _receive(self) -> None:
-        """Take the next response, from whatever node."""
+        """Take the next response, from any node."""
         attempts = None
         while not self._is_closed:
             address = self._address
@@ -145,7 +145,7 @@ class AsyncWatch:
         self._client._opened.add(self)
 
     async def _check(self, address: str, seconds: float) -> None:
-        """Look whether a node that has nothing to tell would hear of changes."""
+        """Verify that a silent node still receives changes."""
         try:
             status = await self._client._ask_status(address, seconds)
         except grpc.RpcError as failure:

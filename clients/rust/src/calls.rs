@@ -15,7 +15,7 @@ use crate::{
     stubs::kv::{self, ReadMode, ResponseHeader, kv_service_client::KvServiceClient},
 };
 
-/// A call that is made when it is awaited; its options come before that.
+/// A call that is made when it is awaited; set its options before that.
 ///
 /// It is retried as long as that is safe. If you drop it while it runs, it may still be applied.
 #[must_use = "a call is made when it is awaited"]
@@ -50,7 +50,7 @@ impl<Q: Read, T> Call<Q, Q::Response, T> {
 
 /// The request of a unary call.
 pub trait Method: Clone + Send + Sync + Sized + 'static {
-    /// What it is answered with.
+    /// The type of its result.
     type Response: Send + 'static;
     /// What it means to make the call again.
     const REPETITION: Repetition;
@@ -61,7 +61,7 @@ pub trait Method: Clone + Send + Sync + Sized + 'static {
         request: Request<Self>,
     ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
 
-    /// Returns what the response says of the node.
+    /// Returns the header of a response.
     fn header(response: &Self::Response) -> Option<&ResponseHeader>;
 
     /// Returns the place of the request id, if there is one.

@@ -154,7 +154,7 @@ impl IntoFuture for Connect {
     type Output = Result<Client, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Makes the client and has a node answer it, which tells early of a wrong address or password.
+    /// Makes the client and calls a node, so that a wrong address or password shows early.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.lazy()?;
@@ -278,7 +278,7 @@ impl Client {
         attempts.pause(error, runs_once).await
     }
 
-    /// Returns the node to ask: the leader, as far as anybody who answers knows it.
+    /// Returns the node to ask: the leader, if any reachable node knows it.
     pub(crate) async fn find(&self, attempts: &Attempts) -> String {
         if let Some(target) = self.routes().target() {
             return target;
@@ -331,7 +331,7 @@ impl Client {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Returns the connection to a node, which is made by the first call, and anew after it broke.
+    /// Returns the connection to a node, which is made by the first call, and again after it broke.
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let mut channels = self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(found) = channels.get(address) {

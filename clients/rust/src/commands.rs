@@ -30,7 +30,7 @@ const DATA_COMMANDS: &str = "
     ZREMRANGEBYSCORE ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
 ";
 
-/// Those among them that change nothing, whatever becomes of the call.
+/// Those among them that change nothing, whatever the outcome of the call.
 const READ_COMMANDS: &str = "
     BITCOUNT BITFIELD_RO BITPOS DBSIZE DIGEST DUMP ECHO EVALSHA_RO EVAL_RO EXISTS EXPIRETIME FCALL_RO GEODIST
     GEOHASH GEOPOS GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS HEXPIRETIME HGET HGETALL
@@ -46,7 +46,7 @@ static READS: LazyLock<HashSet<&str>> = LazyLock::new(|| READ_COMMANDS.split_whi
 
 /// A command: its name, then its arguments.
 ///
-/// What has the same type for all words becomes one by itself: `client.execute(["APPEND", "greeting", "!"])`.
+/// An array whose words all have the same type converts to one: `client.execute(["APPEND", "greeting", "!"])`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
     pub(crate) args: Vec<Bytes>,

@@ -20,7 +20,7 @@ pub enum Error {
     Request(Box<Failure>),
     /// The password is wrong or missing.
     Authentication(Box<Failure>),
-    /// The changes that a watch has to go on with are no longer kept: the keys have to be read again.
+    /// The changes that a watch needs to resume are no longer kept: the keys have to be read again.
     Compacted(Box<Failure>),
     /// The lease has ended: others may have what was held by it.
     LeaseLost(Box<Failure>),
@@ -78,12 +78,12 @@ impl Error {
         }
     }
 
-    /// Returns the error for what this client itself refuses.
+    /// Returns the error for a request that this client refuses to send.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(Outcome::Rejected, Failure::new(Code::InvalidArgument, message))
     }
 
-    /// Returns the error for an answer that did not come, or makes no sense.
+    /// Returns the error for a missing or malformed response.
     pub(crate) fn lost(code: Code, message: impl Into<String>) -> Self {
         Self::new(Outcome::Unknown, Failure::new(code, message))
     }
@@ -102,7 +102,7 @@ impl Error {
 
     /// Returns what a call of the node at an address ended with.
     pub(crate) fn of_call(address: &str, status: &Status) -> Self {
-        // What tonic itself gives up, it calls cancelled.
+        // tonic reports its own timeouts as cancelled.
         let code = if is_caused_by::<TimeoutExpired>(status) { Code::DeadlineExceeded } else { status.code() };
         let message = match causes(status).last() {
             Some(cause) if !address.is_empty() => format!("{address}: {cause}"),
@@ -131,7 +131,7 @@ impl Error {
         Self::new(outcome, failure)
     }
 
-    /// Returns what one command of a pipeline was answered with.
+    /// Returns the outcome of one command of a pipeline.
     pub(crate) fn of_command(error: CommandError) -> Self {
         let outcome = error.outcome();
         let metadata = HashMap::from([("prefix".to_owned(), error.prefix)]);

@@ -30,7 +30,7 @@ use crate::{
     stubs::kv::{self, KeyPlace},
 };
 
-/// One call waits so long for a lock; the next goes on.
+/// How long one call waits for a lock; a longer wait takes several calls.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
 /// A TTL that keys and locks share, renewed until this is closed or dropped: then they are gone.
@@ -266,9 +266,9 @@ pub struct LeaseInfo {
 /// The state of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockInfo {
-    /// The lease that holds it; 0 if nobody does.
+    /// The lease that holds it; 0 if the lock is free.
     pub lease_id: u64,
-    /// The token of the holder; 0 if nobody holds it.
+    /// The token of the holder; 0 if the lock is free.
     pub token: u64,
     /// How many wait for it.
     pub waiting: u32,

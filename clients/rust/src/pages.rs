@@ -1,4 +1,4 @@
-//! Long answers, read page by page as they are consumed.
+//! Long results, read page by page as they are consumed.
 
 use std::{
     fmt,
@@ -22,7 +22,7 @@ use crate::{
 /// The server's own bound.
 const PAGE_ITEMS_MAX: usize = 10_000;
 
-/// A stream of all that a listing finds; its options come before the first item is taken.
+/// A stream of all that a listing finds; set its options before taking the first item.
 ///
 /// [`next`](Self::next) takes one. With `StreamExt` of futures or tokio-stream there is more.
 #[must_use = "nothing is read before items are taken"]
@@ -34,7 +34,7 @@ pub struct Pages<Q: Paged> {
     reading: Option<BoxStream<'static, Result<Q::Item, Error>>>,
 }
 
-/// A request whose answer comes in pages.
+/// A request with a paginated result.
 pub trait Paged: Method + Read + Unpin {
     /// What is listed.
     type Item: Send + 'static;
@@ -45,7 +45,7 @@ pub trait Paged: Method + Read + Unpin {
     /// Returns the place of that token.
     fn page_token(&mut self) -> &mut String;
 
-    /// Notes that no more items than these are wanted.
+    /// Limits the number of items.
     fn want(&mut self, _limit: usize) {}
 }
 

@@ -1,7 +1,7 @@
-//! Commands that are sent together, and what becomes of them over several attempts.
+//! Commands that are sent together, and their results over several attempts.
 //!
-//! Each command that was answered has its result. What is sent again carries the same request id. A command that once had
-//! an unknown outcome is not said to be "not applied" because a repetition was refused.
+//! Each command that was answered has its result. What is sent again carries the same request id. A command that once
+//! had an unknown outcome is never reported as "not applied", even if a retry is refused.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ use crate::{
 const COMMANDS_PER_MESSAGE: usize = 500;
 /// Messages of up to 4 MiB pass everywhere by default; one command longer than this has a message of its own.
 const BYTES_PER_MESSAGE: usize = 512 << 10;
-/// What one attempt has time for also on a slow machine. The next stream follows at once.
+/// As much as fits into one attempt's timeout even on a slow machine. The rest uses further streams.
 const MESSAGES_PER_STREAM: usize = 20;
 
 /// Commands that are sent together when this is awaited, which is by far the fastest way to send many.
@@ -142,7 +142,7 @@ impl IntoFuture for Pipeline {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     /// Sends all commands and returns their replies in order, or the error of the first that failed: the others still
-    /// ran. [`results`](Pipeline::results) tells of each.
+    /// ran. [`results`](Pipeline::results) returns the outcome of each.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move { self.results().await.into_iter().collect() })
     }
@@ -271,7 +271,7 @@ impl Batches {
         }
     }
 
-    /// Notes that nothing will be sent any more: why is the result of what was never sent.
+    /// Gives up, and fails each command that was never sent with `why`.
     fn gave_up(&mut self, why: &Error) {
         for position in &self.waiting {
             self.results[*position].get_or_insert_with(|| Err(why.clone()));

@@ -1,6 +1,6 @@
 //! What is retried, when and for how long.
 //!
-//! A call is retried only if nothing was done, or if doing it twice is the same as once. It ends within its time limit,
+//! A call is retried only if it was not applied, or if it is idempotent. It ends within its time limit,
 //! with the last error that it met. Once an attempt had an unknown outcome, no later refusal makes it "not applied".
 //! The pause before an attempt is random, up to a bound that doubles and has a limit ("full jitter").
 
@@ -86,7 +86,7 @@ pub(crate) fn is_node_at_fault(error: &Error) -> bool {
     NODE_AT_FAULT.contains(&error.reason()) || (error.reason().is_empty() && is_lost(error.code()))
 }
 
-/// Returns whether a request that failed may be retried; `runs_once` says that twice is the same as once.
+/// Returns whether a request that failed may be retried; `runs_once` means that it is idempotent.
 pub(crate) fn is_safe(error: &Error, runs_once: bool) -> bool {
     match error.outcome() {
         _ if LASTING.contains(&error.reason()) => false,
@@ -107,7 +107,8 @@ pub(crate) fn after_unknown(unknown: Option<&Error>, error: Error) -> Error {
     Error::OutcomeUnknown(Box::new(Failure { message, ..first.clone() }))
 }
 
-/// Returns the error to report for a request that only reads: nothing was done, whatever became of the call.
+/// Returns the error to report for a request that only reads: a read is never applied, whatever the outcome of the
+/// call.
 pub(crate) fn of_read(error: Error) -> Error {
     match error {
         Error::OutcomeUnknown(failure) => Error::NotApplied(failure),
@@ -126,7 +127,7 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    /// Begins the time of a call. `waits` is how long a node may wait before it answers: it comes on top.
+    /// Begins the time of a call. `waits` is how long a node may wait before it answers: it is added to the timeouts.
     pub fn new(mut settings: Settings, only_reads: bool, waits: Duration) -> Self {
         settings.attempt_timeout = settings.attempt_timeout.saturating_add(waits);
         // A wait of centuries has no end that a clock could show.

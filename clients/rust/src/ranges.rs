@@ -38,14 +38,15 @@ impl Keys {
     /// The keys from the first on and before the end.
     fn between(first: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> Self {
         let (first, end) = (encoded(first), encoded(end));
-        // For the server an empty end is none, but no key comes before the empty one. It refuses a range without keys.
+        // The server reads an empty end as unbounded, whereas here it means an empty range. It refuses a range without
+        // keys.
         if end.is_empty() {
             return Self::between([0], [0]);
         }
         Self(Which::Range(KeyRange { first, end }))
     }
 
-    /// Returns what a key and all before it come before.
+    /// Returns the smallest key that is greater than this one.
     fn after(key: impl Into<Vec<u8>>) -> Vec<u8> {
         let mut next = key.into();
         next.push(0);
@@ -176,7 +177,7 @@ impl Pages<kv::RangeRequest> {
         self.having(|request| request.keys_only = true)
     }
 
-    /// Says how many keys at most come in one answer.
+    /// Sets the maximum number of keys in one response.
     pub fn page_size(self, size: u32) -> Self {
         self.having(|request| request.limit = size)
     }

@@ -1,7 +1,7 @@
-//! Which node to ask: the leader if it is known, for any other node has to ask it too; else any that answers.
+//! Which node to ask: the leader if it is known, because any other node would forward to it; else any reachable one.
 //!
-//! A node that failed is asked again only when no other is left, or after a while. The addresses that the caller gave are
-//! never forgotten, whatever the cluster says of its own: those may lead nowhere from here.
+//! A node that failed is asked again only when no other is left, or after a while. The addresses that the caller gave
+//! are never forgotten, because those that the cluster advertises may be unreachable from here.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     stubs::{cluster::StatusResponse, kv::ResponseHeader},
 };
 
-/// About as long as a node needs to start anew, and longer than an election.
+/// About as long as a node needs to restart, and longer than an election.
 const AVOID: Duration = Duration::from_secs(2);
 const DEFAULT_PORT: &str = "7400";
 
@@ -65,7 +65,7 @@ impl Routes {
         }
     }
 
-    /// Notes what the node at an address said of the cluster, and returns the node to ask.
+    /// Records the cluster status that the node at an address returned, and returns the node to ask.
     pub fn learned(&mut self, address: &str, status: &StatusResponse, now: Instant) -> String {
         let reachable = status.members.iter().filter(|member| !member.grpc_address.is_empty());
         self.members = reachable.clone().map(|member| member.grpc_address.clone()).collect();

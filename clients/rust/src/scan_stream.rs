@@ -20,7 +20,7 @@ use crate::{
     stubs::kv::{ReadMode, ScanEntry, ScanStreamRequest, ScanStreamResponse},
 };
 
-/// A stream of the keys that match a pattern; its options come before the first one is taken.
+/// A stream of the keys that match a pattern; set its options before taking the first key.
 #[must_use = "nothing is read before keys are taken"]
 pub struct ScanStream {
     client: Client,
@@ -98,14 +98,14 @@ fn read(client: Client, request: ScanStreamRequest) -> impl Stream<Item = Result
 /// What takes responses from one node after the other.
 struct Receiver {
     client: Client,
-    /// What to go on with: its token moves on with the responses.
+    /// The request to resume with; each response updates its token.
     request: ScanStreamRequest,
     address: String,
     responses: Option<Streaming<ScanStreamResponse>>,
 }
 
 impl Receiver {
-    /// Returns the next response, from whatever node.
+    /// Returns the next response, from any node.
     async fn receive(&mut self) -> Result<ScanStreamResponse, Error> {
         let mut attempts = None;
         loop {

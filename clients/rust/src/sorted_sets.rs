@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Which members of a sorted set are meant.
+/// A selection of members of a sorted set.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Members(Within);
 

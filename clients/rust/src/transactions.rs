@@ -59,7 +59,7 @@ impl Transaction {
         self.expect_compared(key, CompareResult::Unspecified, value)
     }
 
-    /// Expects that the string at a key is another one than this, or comes before or after it.
+    /// Expects that the string at a key differs from this one, or comes before or after it.
     pub fn expect_compared(self, key: impl Into<Vec<u8>>, result: CompareResult, value: impl Into<Vec<u8>>) -> Self {
         self.expect(key, Target::Value(encoded(value)), result)
     }

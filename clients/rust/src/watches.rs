@@ -26,7 +26,7 @@ use crate::{
     stubs::kv::{KeyChange, WatchPosition, WatchRequest, WatchResponse},
 };
 
-/// A node that has nothing to tell says so after 10 seconds, unless it is asked for another time.
+/// Without changes, a node sends an empty response every 10 seconds, unless another interval is requested.
 const PROGRESS: Duration = Duration::from_secs(10);
 
 /// What to watch; awaiting it begins.
@@ -86,7 +86,7 @@ impl IntoFuture for Watch {
             let rest = stream::unfold(Some(receiver), |receiver| async {
                 let mut receiver = receiver?;
                 let told = receiver.receive().await;
-                // What is missing stays missing; whatever else failed may pass.
+                // Compacted changes never return; any other error may be temporary.
                 let receiver = (!matches!(told, Err(Error::Compacted(_)))).then_some(receiver);
                 Some((told, receiver))
             });
@@ -160,11 +160,11 @@ impl fmt::Debug for Changes {
 /// What takes responses from one node after the other.
 struct Receiver {
     client: Client,
-    /// What to go on with: its start moves on with the responses.
+    /// The request to resume with; each response updates its start.
     request: WatchRequest,
     address: String,
     responses: Option<Streaming<WatchResponse>>,
-    /// What a node said that does not keep the next change; another one may.
+    /// The error of a node that no longer has the next change; another node may still have it.
     compacted: Option<Error>,
     /// Who was asked for it since then.
     asked: HashSet<String>,
@@ -178,7 +178,7 @@ impl Receiver {
         Self { client, request, address: String::new(), responses: None, compacted: None, asked, owners }
     }
 
-    /// Returns the next response, from whatever node.
+    /// Returns the next response, from any node.
     async fn receive(&mut self) -> Result<WatchResponse, Error> {
         let mut attempts = None;
         loop {
@@ -242,7 +242,7 @@ impl Receiver {
         }
     }
 
-    /// Looks whether a node that has nothing to tell would hear of changes.
+    /// Verifies that a silent node still receives changes.
     async fn check(&self, limit: Duration) -> Result<(), Error> {
         let status = match self.client.ask_status(&self.address, limit).await {
             // A user who has no right to ask may still watch.

@@ -10,8 +10,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
- * How the asynchronous client makes its calls. Requests say what is asked; the rest of each is
- * filled in here.
+ * How the asynchronous client makes its calls. Callers build the requests; the common fields
+ * are filled in here.
  */
 abstract class AsyncCalls<V> {
   final Caller caller;
@@ -49,7 +49,7 @@ abstract class AsyncCalls<V> {
     return caller.run(new Call<>(method, filled(request, false), read, true, false, Duration.ZERO));
   }
 
-  /** Makes a write that the server may answer after a while; it cannot have a request id. */
+  /** Makes a write that may block for some time; it cannot have a request id. */
   final <Q extends Message, R extends Message, T> CompletableFuture<T> waiting(
       MethodDescriptor<Q, R> method,
       Message.Builder request,

@@ -53,8 +53,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Stores a string if the key has the expected value. Null as the expected string says that the
-   * key must not exist; null as the value removes the key.
+   * Stores a string if the key has the expected value. A null expected value requires that the
+   * key does not exist, and a null new value deletes the key.
    */
   public CompletableFuture<Swap<V>> compareAndSwap(
       String key, V expected, V value, Expiry... expiry) {

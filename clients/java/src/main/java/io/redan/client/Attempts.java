@@ -8,8 +8,8 @@ import java.util.function.DoubleSupplier;
 /**
  * What is retried, when and for how long, for the attempts of one call: decisions only.
  *
- * <p>A call is retried only if nothing was done, or if doing it twice is the same as once: a read,
- * or a write with a request id, which the cluster runs once however often it comes. A call ends
+ * <p>A call is retried only if it was not applied, or if it is idempotent: a read,
+ * or a write with a request id, which the cluster runs once however often it is sent. A call ends
  * within its time limit, with the last error that it met; once an attempt had an unknown outcome,
  * no later refusal makes it "not applied". The pause before an attempt is random, up to a bound
  * that doubles and has a limit ("full jitter").
@@ -18,7 +18,7 @@ import java.util.function.DoubleSupplier;
  */
 final class Attempts {
   /**
-   * What does not pass by itself. With the last two the write was done, and a repetition gets the
+   * Errors that a retry cannot fix. With the last two the write was done, and a repetition gets the
    * same error.
    */
   private static final Set<String> LASTING =
@@ -46,9 +46,9 @@ final class Attempts {
           "SHARD_UNREACHABLE");
 
   /**
-   * What only the command itself answers, when it runs. The cluster remembers it for the request
-   * id: so the first attempt came to the same. Any other refusal may precede the look at the
-   * request id, and tells nothing of the first attempt.
+   * Errors that can only come from running the command. Each is stored under the request
+   * id, so the first attempt got it too. Other errors can occur before the id is
+   * looked up, and say nothing about the first attempt.
    */
   private static final Set<String> FIRST_ANSWER =
       Set.of("WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG");
@@ -63,7 +63,10 @@ final class Attempts {
   /** What the last attempt of unknown outcome failed with. */
   private OutcomeUnknownException unknown;
 
-  /** Begins; {@code wait} is how long a node may take before it answers, on top of what is set. */
+  /**
+   * Starts the attempts; {@code wait} is how long the call may block, which is added to the
+   * timeouts.
+   */
   Attempts(Settings settings, long now, DoubleSupplier chance, boolean onlyReads, Duration wait) {
     this.settings = settings;
     this.waitNanos = wait.toNanos();
@@ -108,8 +111,8 @@ final class Attempts {
   }
 
   /**
-   * Returns whether a request that failed may be retried; {@code runsOnce} says that twice is the
-   * same as once.
+   * Returns whether a request that failed may be retried; {@code runsOnce} means that it is
+   * idempotent.
    */
   static boolean isSafe(RedanException error, boolean runsOnce) {
     if (LASTING.contains(error.reason()) || error instanceof RequestException) {
@@ -141,8 +144,8 @@ final class Attempts {
   }
 
   /**
-   * Returns the error to report for a request that only reads and failed: nothing was done,
-   * whatever became of the call.
+   * Returns the error to report for a request that only reads and failed: a read is never
+   * applied, whatever the outcome of the call.
    */
   static RedanException ofRead(RedanException error) {
     return error instanceof OutcomeUnknownException

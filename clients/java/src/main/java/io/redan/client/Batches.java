@@ -13,10 +13,10 @@ import java.util.Map;
 import java.util.TreeSet;
 
 /**
- * Commands that are sent together, and what becomes of them over several attempts.
+ * Commands that are sent together, and their results over several attempts.
  *
  * <p>Each command that was answered has its result; what is sent again carries the same request id.
- * One that once had an unknown outcome is not said to be "not applied" because a repetition was
+ * One that once had an unknown outcome is never reported as "not applied", even if a retry is
  * refused.
  *
  * <p>Leaves to the caller: streams, clock. It is used by one thread at a time.
@@ -31,7 +31,10 @@ final class Batches {
    */
   private static final int BYTES_PER_MESSAGE = 512 << 10;
 
-  /** What one attempt has time for also on a slow machine. The next stream follows at once. */
+  /**
+   * As much as fits into one attempt's timeout even on a slow machine. The rest uses further
+   * streams.
+   */
   static final int MESSAGES_PER_STREAM = 20;
 
   /** A command that waits to be sent. */
@@ -172,8 +175,8 @@ final class Batches {
   }
 
   /**
-   * Notes that nothing will be sent any more, because of this error: it is the result of what was
-   * never sent.
+   * Gives up, and fails each command that was never sent with this
+   * error.
    */
   void gaveUp(RedanException error) {
     for (var at : waiting) {

@@ -8,9 +8,9 @@ import java.util.function.Function;
 /**
  * A call: which method, with what request, and what its response means.
  *
- * @param runsOnce whether running it twice is the same as once: a read, or a write with a request
+ * @param runsOnce whether it is idempotent: a read, or a write with a request
  *     id
- * @param onlyReads whether it changes nothing, whatever becomes of it
+ * @param onlyReads whether it changes nothing, whatever its outcome
  * @param patience how long the node may wait before it answers
  */
 record Call<Q extends Message, R extends Message, T>(

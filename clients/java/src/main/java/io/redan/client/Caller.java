@@ -21,7 +21,7 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 
 /**
- * Makes calls, as often as is safe, to the leader.
+ * Sends calls to the leader, and retries them while that is safe.
  *
  * <p>No thread waits for an answer, and none is kept between calls. Whoever cancels a call may have
  * it applied nevertheless.
@@ -108,7 +108,7 @@ final class Caller implements AutoCloseable {
     Waiting.on(over);
   }
 
-  /** Attempts something once more, after a pause; or tells what it failed with. */
+  /** Retries after a pause, or reports the error. */
   private static void again(
       Attempts attempts,
       RedanException error,
@@ -123,7 +123,7 @@ final class Caller implements AutoCloseable {
   }
 
   /**
-   * Returns the node to ask: the leader, as far as anybody who answers knows it within the time of
+   * Returns the node to ask: the leader, if any reachable node knows it within the time of
    * an attempt.
    */
   CompletableFuture<String> find(Attempts attempts) {
@@ -153,7 +153,7 @@ final class Caller implements AutoCloseable {
               synchronized (this) {
                 search = null;
               }
-              // If nobody answers, the call itself is told why.
+              // If no node responds, the call fails with the reason.
               made.complete(
                   failure == null
                       ? routes.learned(found.address(), found.status(), System.nanoTime())

@@ -35,7 +35,7 @@ final class Commands {
           ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
           """);
 
-  /** Those among them that change nothing, whatever becomes of the call. */
+  /** Those among them that change nothing, whatever the outcome of the call. */
   private static final Set<String> READ_COMMANDS =
       words(
           """

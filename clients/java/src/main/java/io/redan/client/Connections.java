@@ -67,7 +67,7 @@ final class Connections implements AutoCloseable {
     try {
       channel = channels.computeIfAbsent(address, this::make);
     } catch (IllegalArgumentException unusable) {
-      // A member may tell a host name that Java refuses, such as one with an underscore.
+      // A member may advertise a host name that Java refuses, such as one with an underscore.
       throw new NotAppliedException(
           unusable.getMessage(), Status.Code.UNAVAILABLE, "", Map.of(), unusable);
     }

@@ -20,7 +20,10 @@ import javax.net.ssl.SSLHandshakeException;
 final class Errors {
   private static final String DOMAIN = "redan";
 
-  /** Codes that say without details that a call did nothing, and would do nothing again. */
+  /**
+   * Status codes which mean, even without details, that a call was not applied and a retry would
+   * fail too.
+   */
   private static final Set<Status.Code> REFUSED_BY_GRPC =
       Set.of(
           Status.Code.INVALID_ARGUMENT,
@@ -30,7 +33,7 @@ final class Errors {
 
   private Errors() {}
 
-  /** Returns what the status of a call says. */
+  /** Converts the status of a call to an exception. */
   static RedanException ofCall(Throwable failure) {
     var status = Status.fromThrowable(failure);
     var code = status.getCode();
@@ -59,7 +62,7 @@ final class Errors {
         text, code, "", Map.of(), REFUSED_BY_GRPC.contains(code), wasNeverSent(status), failure);
   }
 
-  /** Returns what one command of several was answered with. */
+  /** Returns the outcome of one command of a batch. */
   static RedanException ofCommand(CommandError error) {
     return of(
         error.getMessage(),

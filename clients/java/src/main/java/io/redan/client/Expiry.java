@@ -43,7 +43,7 @@ public final class Expiry implements SetOption {
     Fields.set(request, field, value);
   }
 
-  /** Returns what the command SET says for it. */
+  /** Returns the arguments of SET for it. */
   List<Object> words() {
     if (words == null) {
       throw new IllegalArgumentException("a command cannot let a key live as long as a lease");

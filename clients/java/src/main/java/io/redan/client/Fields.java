@@ -6,7 +6,7 @@ import com.google.protobuf.Message;
 final class Fields {
   private Fields() {}
 
-  /** Sets a field; IllegalArgumentException says that this request has none such. */
+  /** Sets a field; IllegalArgumentException means that this request has no such field. */
   static void set(Message.Builder request, String name, Object value) {
     var type = request.getDescriptorForType();
     var field = type.findFieldByName(name);

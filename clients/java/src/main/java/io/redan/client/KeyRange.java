@@ -4,13 +4,13 @@ import com.google.protobuf.ByteString;
 import com.google.protobuf.Message;
 
 /**
- * Says which keys are meant, in byte order.
+ * Selects keys, in byte order.
  *
  * <pre>{@code
  * KeyRange.prefix("user:").reversed().limit(3)
  * }</pre>
  *
- * @param field the field of the request that says it
+ * @param field the request field that holds the selection
  */
 public record KeyRange(
     String field, Object value, boolean isReversed, boolean isOfKeysOnly, int limit) {

@@ -21,7 +21,7 @@ import java.util.concurrent.CompletableFuture;
  * token of a lock.
  */
 public final class Lease implements AutoCloseable {
-  /** How long one call waits for a lock; the next goes on. */
+  /** How long one call waits for a lock; a longer wait takes several calls. */
   private static final Duration LONGEST_WAIT = Duration.ofDays(1);
 
   private final AsyncRedanClient<?> client;
@@ -221,7 +221,7 @@ public final class Lease implements AutoCloseable {
 
   CompletableFuture<Long> lockAsync(String name, Duration wait) {
     var request = LockRequest.newBuilder().setName(Text.encoded(name)).setLeaseId(id);
-    // For the same lease the answer is the same: so the call may be repeated.
+    // The call is idempotent for the same lease, so it may be retried.
     return client.waiting(
         KVServiceGrpc.getLockMethod(),
         request,

@@ -16,7 +16,7 @@ public final class Lock implements AutoCloseable {
     this.token = token;
   }
 
-  /** Takes a lock by a new lease, which ends if that fails, or if the caller goes away. */
+  /** Takes a lock by a new lease, which ends if that fails, or if the caller cancels. */
   static CompletableFuture<Lock> take(
       CompletableFuture<Lease> granted, Function<Lease, CompletableFuture<Long>> take) {
     var result = new CompletableFuture<Lock>();

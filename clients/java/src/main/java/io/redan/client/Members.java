@@ -6,7 +6,7 @@ import io.redan.kv.v1.ScoreRange;
 import io.redan.kv.v1.TextRange;
 
 /**
- * Says which members of a sorted set are meant: all, or some by rank, by score or
+ * Selects members of a sorted set: all, or some by rank, by score or
  * lexicographically; and in which order.
  *
  * <pre>{@code

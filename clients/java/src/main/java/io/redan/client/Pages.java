@@ -9,7 +9,7 @@ import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 
 /**
- * What is on all pages, which are read as the iterator comes to them. Each iterator starts from the
+ * The items of all pages, which are fetched as the iterator advances. Each iterator starts from the
  * beginning.
  */
 public final class Pages<T> implements Iterable<T> {

@@ -23,8 +23,8 @@ abstract class Ranges<V> extends Sets<V> {
   }
 
   /**
-   * Stores a string if the key has the expected value. Null as the expected string says that the
-   * key must not exist; null as the value removes the key.
+   * Stores a string if the key has the expected value. A null expected value requires that the
+   * key does not exist, and a null new value deletes the key.
    */
   public Swap<V> compareAndSwap(String key, V expected, V value, Expiry... expiry) {
     return Waiting.on(async.compareAndSwap(key, expected, value, expiry));

@@ -7,8 +7,8 @@ public enum ReadMode {
   /** It reflects every write that was acknowledged before the call began. */
   LINEARIZABLE(io.redan.kv.v1.ReadMode.READ_MODE_LINEARIZABLE),
   /**
-   * It reflects the local state of the node, which may be out of date: at once, and also while
-   * there is no leader.
+   * It reflects the local state of the node, which may be out of date. This needs no leader
+   * and no round trip.
    */
   STALE(io.redan.kv.v1.ReadMode.READ_MODE_STALE);
 

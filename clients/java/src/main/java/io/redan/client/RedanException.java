@@ -12,7 +12,7 @@ import java.util.Map;
  * │   ├── AuthenticationException  the password is wrong or missing
  * │   ├── CompactedException       the changes that a watch asks for are no longer kept
  * │   └── LeaseLostException       a lease has ended, and what it held may be held by others
- * ├── NotAppliedException          nothing was done: it is safe to ask again
+ * ├── NotAppliedException          not applied: it is safe to retry
  * │   └── LockHeldException        another one holds the lock
  * └── OutcomeUnknownException      a write may or may not be applied
  * </pre>

@@ -8,7 +8,7 @@ import java.util.Map;
 import java.util.Optional;
 
 /**
- * What a command answered. Each method reads it as one type, and throws what the command failed
+ * The reply to a command. Each method reads it as one type, and throws what the command failed
  * with, if it did, or {@link IllegalStateException} if the reply is of another type.
  */
 public final class Reply {

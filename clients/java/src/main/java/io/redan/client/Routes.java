@@ -13,17 +13,17 @@ import java.util.Set;
 import java.util.regex.Pattern;
 
 /**
- * Which node to ask: the leader if it is known, for any other node has to ask it too; else any that
- * answers.
+ * Which node to ask: the leader if it is known, because any other node would forward to it; else
+ * any reachable one.
  *
  * <p>A node that failed is asked again only when no other is left, or after {@link #AVOID_NANOS}.
- * The addresses that the caller gave are never forgotten, whatever the cluster says of its own:
- * those may lead nowhere from here.
+ * The addresses that the caller gave are never forgotten, because those that the cluster
+ * advertises may be unreachable from here.
  *
  * <p>Leaves to the caller: asking for Status, and the time.
  */
 final class Routes {
-  /** About as long as a node needs to start anew, and longer than an election. */
+  /** About as long as a node needs to restart, and longer than an election. */
   static final long AVOID_NANOS = 2_000_000_000;
 
   private static final int DEFAULT_PORT = 7400;
@@ -86,7 +86,9 @@ final class Routes {
     }
   }
 
-  /** Notes what the node at an address said of the cluster, and returns the node to ask. */
+  /**
+   * Records the cluster status that the node at an address returned, and returns the node to ask.
+   */
   synchronized String learned(String address, StatusResponse status, long now) {
     members =
         status.getMembersList().stream()

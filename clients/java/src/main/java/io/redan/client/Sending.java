@@ -13,7 +13,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** The commands of a pipeline on their way, one stream after the other until all are answered. */
+/** Sends the commands of a pipeline, on one stream after another, until all have a result. */
 final class Sending {
   final CompletableFuture<List<Reply>> result = new CompletableFuture<>();
   private final Caller caller;

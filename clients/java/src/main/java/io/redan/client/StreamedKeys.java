@@ -26,7 +26,7 @@ import java.util.stream.StreamSupport;
 final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
   private final Caller caller;
 
-  /** What to go on with: its token moves on with the responses. */
+  /** The request to resume with; each response updates its token. */
   private final ScanStreamRequest.Builder request;
 
   private final Context.CancellableContext life = Context.ROOT.withCancellation();
@@ -61,7 +61,7 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
     return true;
   }
 
-  /** Takes the next response, from whatever node. */
+  /** Takes the next response, from any node. */
   private void receive() {
     Attempts attempts = null;
     while (!life.isCancelled()) {

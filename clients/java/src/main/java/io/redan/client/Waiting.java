@@ -5,7 +5,7 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 
-/** Waits for futures, and tells errors from where the caller stands. */
+/** Waits for futures, and rethrows errors with the caller's stack trace. */
 final class Waiting {
   private Waiting() {}
 

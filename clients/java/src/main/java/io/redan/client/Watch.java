@@ -34,10 +34,10 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private final AsyncCalls<V> calls;
   private final Caller caller;
 
-  /** What to go on with: its start moves on with the responses. */
+  /** The request to resume with; each response updates its start. */
   private final WatchRequest.Builder request;
 
-  /** Those that came and were not told yet. */
+  /** The received changes that were not returned yet. */
   private final Queue<KeyChange> changes = new ArrayDeque<>();
 
   private final Context.CancellableContext life = Context.ROOT.withCancellation();
@@ -48,7 +48,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private Context.CancellableContext stream = life.withCancellation();
   private String address = "";
 
-  /** What a node said that does not keep the next change; another one may. */
+  /** The error of a node that no longer has the next change; another node may still have it. */
   private CompactedException compacted;
 
   /** Who was asked for it since then. */
@@ -124,7 +124,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
         new Position(change.getIndex(), change.getPlace()));
   }
 
-  /** Takes the next response, from whatever node. */
+  /** Takes the next response, from any node. */
   private void receive() {
     Attempts attempts = null;
     while (!life.isCancelled()) {
@@ -211,8 +211,8 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   }
 
   /**
-   * Looks whether a node that has nothing to tell would hear of changes: one that is cut off knows
-   * no leader.
+   * Verifies that a silent node still receives changes: a partitioned one knows no
+   * leader.
    */
   private void check() {
     StatusResponse status;
