@@ -37,7 +37,8 @@ def test_setuser_accepts_alldbs_and_explains_that_it_cannot_limit_databases():
     bench = Bench()
     peer = bench.peer()
     bench.run(peer, "ACL SETUSER app on nopass ~* alldbs +@all (ALLDBS +get)")
-    assert b"user app on nopass ~* resetchannels +@all (resetchannels -@all +get)" in bench.run(peer, "ACL LIST")[0]
+    rules = b"user app on nopass sanitize-payload ~* resetchannels +@all (resetchannels -@all +get)"
+    assert rules in bench.run(peer, "ACL LIST")[0]
     for rule in ("db=1", "resetdbs"):
         assert "cannot be limited to databases" in bench.run(peer, f"ACL SETUSER app {rule}")[0].cause.text
 

@@ -169,6 +169,8 @@ class ScriptCommands:
         if args[0] == MAY:
             return self._may(args[1:])
         spec = self._table.find(args[0])
+        if spec is not None and spec.runs_as:
+            return self._check_and_run([spec.runs_as, *args[1:]])
         # Plain calls skip the check of the feature level, which never falls.
         is_plain = spec is not None and self._usage_of(spec).is_plain and spec.level <= self._draft.level
         if spec is not None and is_plain and (args[0].isupper() or args[0].islower()):

@@ -231,13 +231,14 @@ command.refuse(
 
 
 @command(
-    "restore-asking", "write denyoom asking", since="3.0.0", arity=-4, group="generic", categories="keyspace dangerous",
-    positions=KeySpec(1, 1), keys="OW update", runs_as=b"RESTORE",
+    "restore-asking key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
+    "[FREQ=frequency:integer@5.0.0]", "write denyoom asking", since="3.0.0", group="generic",
+    categories="keyspace dangerous", keys="OW update", runs_as=b"RESTORE",
 )  # fmt: skip
 def restore_asking(_call: ServerCall, _args: Args) -> Reply:
     """Same as RESTORE; a Redis Cluster node sends it during MIGRATE.
 
-    Only a script gets here, because its commands do not pass admission.
+    Admission and scripts replace the command with RESTORE before it runs.
     """
     raise RequestError("RESTORE-ASKING cannot be used here; use RESTORE")
 

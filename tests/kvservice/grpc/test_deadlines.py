@@ -142,4 +142,4 @@ async def test_a_call_that_arrives_after_its_deadline_is_not_begun() -> None:
 
     async with serving() as (node, _client):
         with pytest.raises(DeadlinePassed):
-            node.api.gate.admit(Context())  # type: ignore[arg-type]
+            await node.api.gate.admit(Context())  # type: ignore[arg-type]

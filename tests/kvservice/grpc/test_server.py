@@ -284,7 +284,9 @@ async def test_a_stream_ended_while_its_first_response_is_sent_is_told_so() -> N
     ):
         call = Client(channel).kv.Pipeline()
         # What is long is under way for some turns of the loop.
-        await call.write(kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"ECHO", bytes(16_000_000)])]))
+        # Two different commands leave the fast path, which does not set last_command.
+        commands = [kv_pb2.Command(args=[b"DBSIZE"]), kv_pb2.Command(args=[b"ECHO", bytes(16_000_000)])]
+        await call.write(kv_pb2.PipelineRequest(commands=commands))
         sessions = running.replica.this_node.sessions
         await until(lambda: any(session.last_command == "echo" for session in sessions.values()))
         for session in list(sessions.values()):

@@ -140,7 +140,7 @@ def test_what_cannot_be_taken_is_listed_and_the_rest_is_imported(node: Node, sou
     assert "value-bytes-max" in reasons['db0 "long"']
     assert "key-bytes-max" in reasons[f'db0 "{"k" * 70_000}"']
     assert "max" in reasons['db0 "huge"']
-    assert "0..15" in reasons['db19 "far"']
+    assert "between 0 and 15" in reasons['db19 "far"']
     assert "exists" in reasons[r'db0 "a\"\x0a\x1b"']
     assert "exists" in reasons['"shop"']
     assert node("MGET fine", 'a"\n\x1b') == ["1", "mine"]

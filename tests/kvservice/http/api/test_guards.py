@@ -13,6 +13,7 @@ from kvservice.http.api.errors import HttpError
 from kvservice.http.api.routes import ROUTES
 from kvservice.node.acl.users import FAILURES_FREE, Rights
 from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.users import UserTable
 from tests.harness.process import ROOT
@@ -156,7 +157,14 @@ async def user_from(host, replica, *headers):
 
 def replica_with(refusal=None, **settings):
     rights = Rights(Config(**settings), TABLE, UserTable(), {}, str)
-    return SimpleNamespace(status=SimpleNamespace(refusal=refusal), this_node=SimpleNamespace(rights=rights))
+
+    def catch_up():
+        caught_up = Pending()
+        caught_up.resolve(None)
+        return caught_up
+
+    status, this_node = SimpleNamespace(refusal=refusal), SimpleNamespace(rights=rights)
+    return SimpleNamespace(status=status, this_node=this_node, catch_up=catch_up)
 
 
 async def test_another_machine_is_served_only_with_a_password():

@@ -99,7 +99,7 @@ def test_databases_are_kept_apart(http, resp):
         ("", '{"value": "v"}', "`key`"),
         ("key=k&database=1", '{"value": "v"}', "`database`"),
         ("key=k&key=l", '{"value": "v"}', "twice"),
-        ("key=k&db=16", '{"value": "v"}', "0..15"),
+        ("key=k&db=16", '{"value": "v"}', "between 0 and 15"),
         ("key=k", '{"value": "v", "ttl": 1}', "`ttl`"),
         ("key=k", '{"value": "v", "ttl_ms": 0}', "ttl_ms"),
         ("key=k", '{"value": "v", "ttl_ms": 1, "expire_at_ms": 1}', "exclude"),

@@ -31,6 +31,7 @@ DIFFERENCES = {
 OTHER_ARITY = {
     "quit": "takes anything and looks at nothing",
     "debug": "is for those who know it",
+    "replconf": "has no documented arguments in Redis",
     "psync": "has more than Redis tells",
     "client|kill": "needs one of what Redis tells may all be left out",
 }
