@@ -64,9 +64,14 @@ class SharedSession(CollectingSession[list[Call]]):
                 session.is_in_doubt = True
             session.remove_pending()
             self._runner.deliver(session, part.specs, part.commands, own)
-            if session.held:
+            if session.held and not session.pending:
                 # Not at once: the replies may come from an entry that is still being applied.
-                self._timers.soon(partial(self._runner.settle, session))
+                self._timers.soon(partial(self._resume, session, _next_held(session)))
+
+    def _resume(self, session: Session, held: object) -> None:
+        # If something else has released the session meanwhile, it may now be held by a blocking command.
+        if _next_held(session) is held:
+            self._runner.settle(session)
 
 
 class ScriptBatches:
@@ -124,6 +129,10 @@ def clients_of(session: Session) -> list[Session]:
     if not isinstance(session, SharedSession):
         return [session]
     return [part.session for _count, parts in session.waiting for part in parts]
+
+
+def _next_held(session: Session) -> object:
+    return session.backlog[0] if session.backlog else None
 
 
 def _leaves_doubt(reply: Reply) -> bool:

@@ -63,6 +63,17 @@ def test_other_commands_wait_for_the_scripts_of_their_connection(cluster):
     ]  # fmt: skip
 
 
+def test_no_command_overtakes_a_blocking_one_that_has_waited_for_several_scripts(cluster):
+    peer, pusher = connect(cluster, 2)
+    for args in (COUNT, COUNT, [b"BLPOP", b"list", b"0"], [b"GET", b"k"]):
+        submit(cluster, peer, args)
+    cluster.settle()
+    assert peer.taken() == [1, 2]
+    submit(cluster, pusher, [b"RPUSH", b"list", b"a"])
+    cluster.settle()
+    assert peer.taken() == [[b"list", b"a"], b"2"]
+
+
 def test_each_connection_keeps_its_database_and_permissions(cluster):
     plain, selected, limited = connect(cluster, 3)
     n2 = cluster.benches["n2"]
