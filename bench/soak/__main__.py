@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from threading import Event, Thread
-from time import monotonic, sleep
+from time import monotonic
 from typing import Final
 
 from bench.lib.clusters import RedanCluster
@@ -54,6 +54,8 @@ class Soak:
         self._began_s = monotonic()
         self._restarts: list[tuple[int, float]] = []
         """Each restarted node, with the seconds since the run began."""
+        self._is_over_limit = Event()
+        """Ends the run early, because a node that leaks would go on to take all memory of the machine."""
 
     def measure(self, stopped: Event) -> None:
         """Take samples until stopped."""
@@ -61,9 +63,11 @@ class Soak:
         while not stopped.wait(SAMPLE_SECONDS):
             for node, (pid, port) in enumerate(zip(cluster.pids, cluster.resp_ports, strict=True)):
                 with suppress(OSError, RuntimeError):
-                    self.samples.append(
-                        sample(monotonic() - self._began_s, node, pid, port, cluster.folder / f"n{node}")
-                    )
+                    taken = sample(monotonic() - self._began_s, node, pid, port, cluster.folder / f"n{node}")
+                    self.samples.append(taken)
+                    if taken.memory_mib > MEMORY_LIMIT_MIB and not self._is_over_limit.is_set():
+                        self.problems.append(f"node {node} exceeded {MEMORY_LIMIT_MIB} MiB after {taken.seconds:.0f} s")
+                        self._is_over_limit.set()
 
     def disturb(self) -> None:
         """Carry out the events of the run, evenly spread over its time."""
@@ -84,7 +88,8 @@ class Soak:
             self._transfer, restart_leader, self._snapshot, self._transfer, restart_leader, self._back_up,
         ]  # fmt: skip
         for number, event in enumerate(events, 1):
-            sleep(max(0.0, self._began_s + self._seconds * number / len(events) - monotonic()))
+            if self._is_over_limit.wait(self._began_s + self._seconds * number / len(events) - monotonic()):
+                return
             try:
                 event()
             except RuntimeError as error:
@@ -130,6 +135,8 @@ class Soak:
 
     def judge(self) -> Iterator[str]:
         """Yield what is wrong with the samples and the logs."""
+        if self._is_over_limit.is_set():
+            return
         settled = [each for each in self.samples if each.seconds >= WARM_UP_SHARE * self._seconds]
         yield from growth_in([each for each in settled if each.seconds <= self._seconds / 2])
         yield from growth_in(settled)
@@ -141,8 +148,6 @@ class Soak:
             print(f"node {node}: {min(warm):.0f} to {max(memory):.0f} MiB after the warm-up, and at least {lowest}")
             if max(memory) > GROWTH_MAX * min(warm):
                 yield f"the memory of node {node} has varied by more than {GROWTH_MAX - 1:.0%}"
-            if max(memory) > MEMORY_LIMIT_MIB:
-                yield f"node {node} has exceeded {MEMORY_LIMIT_MIB} MiB"
             lines = (self._cluster.folder / f"log{node}").read_text(errors="replace").splitlines()
             yield from [f"node {node} logged {line}" for line in lines if any(word in line for word in DEFECTS)][:3]
 

@@ -27,6 +27,7 @@ from kvservice.node.cluster_shape import followers, is_clustered, mode_of, shard
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
+from kvservice.structures.id_map import blocks_without_digest
 from persistence.compiled import implementation
 from persistence.portable import MULTIPLEXING_API, THREAD_USAGE
 
@@ -365,6 +366,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("raft_digest_state", lambda r: r.node.group.agreement),
         Figure("raft_digest_index", lambda r: (r.node.group.checkpoint or (0, 0))[0],
                "redan_state_digest_index", "Entry of the newest digest; it grows while there are writes."),
+        Figure("", lambda _: blocks_without_digest(),
+               "redan_state_digest_pending_blocks", "Blocks of large streams that the next digest may have to read."),
         Figure("raft_digest", lambda r: f"{checkpoint[1]:016x}" if (checkpoint := r.node.group.checkpoint) else ""),
         LabeledFigure("raft_peer_", "peer", Reading.peers, {
             "match": ("redan_raft_peer_match_index", "Last entry on a peer's disk, as the leader knows it."),

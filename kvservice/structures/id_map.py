@@ -12,7 +12,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from itertools import compress, islice
-from typing import Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
+from weakref import WeakSet
 
 import google_crc32c
 
@@ -336,7 +337,7 @@ class IdMap(Generic[Held]):
 class DigestedIdMap(IdMap[Held]):
     """A map that enters the digest of the state."""
 
-    __slots__ = ("_unsummed",)
+    __slots__ = ("__weakref__", "_unsummed")
 
     def __init__(self) -> None:
         super().__init__()
@@ -347,13 +348,17 @@ class DigestedIdMap(IdMap[Held]):
         """Return a copy."""
         new = super().copy()
         new._unsummed = self._unsummed
+        if len(self._blocks) > UNSUMMED_MAX:
+            _large_maps.add(new)
         return new
 
     def _count_unsummed(self) -> None:
         # ``digest`` visits every block, so a longer map waits for more of them.
         count = len(self._blocks)
-        if count > UNSUMMED_MAX and self._unsummed >= UNSUMMED_MAX + count // 64:
-            self.digest()
+        if count > UNSUMMED_MAX:
+            _large_maps.add(self)
+            if self._unsummed >= UNSUMMED_MAX + count // 64:
+                self.digest()
         self._unsummed += 1
 
     def digest(self) -> int:
@@ -365,3 +370,11 @@ class DigestedIdMap(IdMap[Held]):
             total += block.digest
         self._unsummed = 0
         return total * FACTOR & ALL
+
+
+_large_maps: Final[WeakSet[DigestedIdMap[Any]]] = WeakSet()
+
+
+def blocks_without_digest() -> int:
+    """Return at most how many blocks of the large maps in this process lack their digest."""
+    return sum(each._unsummed for each in _large_maps)

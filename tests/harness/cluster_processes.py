@@ -37,6 +37,8 @@ PORT_TRIES: Final = 200
 PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()}"
 """Holds the position in FREE_PORTS of the next port."""
 POLL_S_MAX: Final = 0.05
+KEEPS_CLIENTS: Final = ("--cut-off-after-ms", "0")
+"""For tests of a node without a leader, which would otherwise depend on ending before it closes their connections."""
 
 
 class ClusterNode(NodeProcess):

@@ -13,7 +13,7 @@ import pytest
 import redis
 
 from redan.kv.v1 import kv_pb2
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import KEEPS_CLIENTS, ClusterNode, ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
 from tests.harness.resp2 import encode_command
@@ -28,7 +28,7 @@ NO_LEADER = b"-CLUSTERDOWN The cluster has no leader\r\n"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path, 3, *IMPATIENT) as running:
+    with ClusterProcesses(tmp_path, 3, *IMPATIENT, *KEEPS_CLIENTS) as running:
         yield running
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.cluster_processes import ClusterNode
+from tests.harness.cluster_processes import KEEPS_CLIENTS, ClusterNode
 from tests.harness.failovers import raft_of
 from tests.harness.links import NamespaceCluster, has_namespaces
 from tests.harness.oracle import Connection
@@ -21,7 +21,7 @@ TRIES = 5
 OK, OLD, NEW = b"+OK\r\n", b"$3\r\nold\r\n", b"$3\r\nnew\r\n"
 NO_LEADER = b"-CLUSTERDOWN The cluster has no leader\r\n"
 LOST = b"-UNKNOWN outcome: leadership moved while the write was in flight, and it may have been applied\r\n"
-PATIENCE = ("--leader-wait-ms", "500", "--outcome-timeout-ms", "2000")
+PATIENCE = ("--leader-wait-ms", "500", "--outcome-timeout-ms", "2000", *KEEPS_CLIENTS)
 SLOW_ELECTIONS = ("--election-timeout-ms", "1500")
 """So that a lease lasts long enough for a machine that is busy."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from random import Random
 
@@ -9,7 +10,7 @@ import google_crc32c
 import pytest
 
 from kvservice.structures import Hash, List, Set, SortedSet, Stream, fallback
-from kvservice.structures.id_map import ALL, FACTOR, UNSUMMED_MAX, Block, DigestedIdMap
+from kvservice.structures.id_map import ALL, FACTOR, UNSUMMED_MAX, Block, DigestedIdMap, blocks_without_digest
 from kvservice.structures.selected import SharedList
 from kvservice.structures.stream_nodes import Node
 from kvservice.structures.streams import Delivery, Group
@@ -199,3 +200,18 @@ def test_the_digest_of_a_large_stream_reads_few_blocks(monkeypatch: pytest.Monke
         monkeypatch.setattr(kind, "content_digest", lambda block: read.append(block) or 0)
     stream.digest()
     assert 0 < len(read) <= 2 * (UNSUMMED_MAX + 400 // 64 + 1)
+
+
+def test_the_blocks_that_the_next_digest_reads_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    gc.collect()
+    of_other_tests = blocks_without_digest()
+    original = busy_stream(40_000)
+    pending, stream = blocks_without_digest() - of_other_tests, original.copy()
+    del original
+    assert blocks_without_digest() - of_other_tests == pending
+    read = []
+    for kind in (Block, Node):
+        monkeypatch.setattr(kind, "content_digest", lambda block: read.append(block) or 0)
+    stream.digest()
+    assert 0 < len(read) <= pending <= 2 * (UNSUMMED_MAX + 400 // 64 + 1)
+    assert blocks_without_digest() == of_other_tests
