@@ -1,13 +1,12 @@
 """Network links that can be cut in each direction, with a network namespace for each node (root only).
 
-A bridge in one more namespace joins them. What is cut vanishes as on a broken wire: the kernel of the sender goes on
-repeating packets that nobody gets, which is what TCP does in a real partition; so a cut one way ends, a little later,
-what TCP has to acknowledge the other way. Nothing outside of these namespaces reaches the nodes. tests/harness/relays
-cuts links without root.
+A bridge in one more namespace joins them. A cut is a rule in the receiver's packet filter, so the sender gets no error
+and retransmits, as in a real partition. TCP needs acknowledgements, so a cut in one direction soon stalls the other one
+too. Nothing outside of these namespaces reaches the nodes. tests/harness/relays cuts links without root.
 
 Guarantees: `heal` undoes all cuts; leaving the cluster leaves no namespace behind.
 Leaves to the caller: to reach a node only by ``connect`` (RESP): in a namespace the other planes are out of reach.
-Reference: ip-netns(8), setns(2); a permanent neighbour with an address that nobody has swallows packets one way.
+Reference: ip-netns(8), setns(2), iptables(8).
 """
 
 from __future__ import annotations
@@ -32,7 +31,6 @@ CLONE_NEWNET: Final = 0x40000000
 NAMESPACES: Final = Path("/run/netns")
 PEER_PORT: Final = 7401
 CLIENT_PORTS: Final = {"resp": 6379, "grpc": 7400, "admin": 7402}
-NOBODY: Final = "02:00:00:00:00:fe"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -67,11 +65,12 @@ def _enter(descriptor: int) -> None:
 
 
 def has_namespaces() -> bool:
-    """Return whether this process may create network namespaces and links between them."""
+    """Return whether this process may create network namespaces, and links between them that it can cut."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False
     try:
-        with NamespaceLinks(["probe"]):
+        with NamespaceLinks(["probe"]) as links:
+            links.cut("probe", "probe")
             return True
     except (OSError, subprocess.CalledProcessError):
         return False
@@ -87,7 +86,7 @@ class NamespaceLinks:
         self._prefix = f"redan-{os.getpid()}-{NamespaceLinks._made}"
         self._switch = f"{self._prefix}-switch"
         self._addresses = {name: f"10.77.0.{number + 1}" for number, name in enumerate(names)}
-        self._cuts: set[tuple[str, str]] = set()
+        self._filtering: set[str] = set()
 
     def namespace(self, name: str) -> str:
         """Return the namespace of a node."""
@@ -127,16 +126,22 @@ class NamespaceLinks:
                 _ip("netns", "delete", namespace)
 
     def cut(self, source: str, target: str) -> None:
-        """Route one node's packets for another to a hardware address that does not exist."""
-        self._cuts.add((source, target))
-        where = [self._addresses[target], "dev", "v0"]
-        _ip("-n", self.namespace(source), "neigh", "replace", *where, "lladdr", NOBODY, "nud", "permanent")
+        """Drop the packets from one node to another."""
+        self._filtering.add(target)
+        self._iptables(target, "--append", "INPUT", "--source", self._addresses[source], "--jump", "DROP")
 
     def heal(self) -> None:
-        """Remove the false neighbour entries, so that address resolution works again."""
-        for source, target in self._cuts:
-            _ip("-n", self.namespace(source), "neigh", "delete", self._addresses[target], "dev", "v0")
-        self._cuts.clear()
+        """Remove all rules."""
+        while self._filtering:
+            self._iptables(self._filtering.pop(), "--flush", "INPUT")
+
+    def _iptables(self, name: str, *arguments: str) -> None:
+        # Some kernels have only nftables, and some only the older interface.
+        command = ["netns", "exec", self.namespace(name)]
+        try:
+            _ip(*command, "iptables-nft", *arguments)
+        except subprocess.CalledProcessError:
+            _ip(*command, "iptables-legacy", "--wait", *arguments)
 
 
 class NamespaceNode(ClusterNode):

@@ -36,6 +36,8 @@ WRITES: Final = 5
 """So many increments in a row must succeed before the leader dies, and again afterwards."""
 PAUSE_S: Final = 0.2
 """Between attempts while a client does not succeed."""
+GLIDE_REFRESH_S: Final = 30
+"""The cluster client of valkey-glide keeps a topology for up to this long, the first one too."""
 
 
 def java(jars: Path) -> tuple[str, ...]:
@@ -289,6 +291,8 @@ def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, c
         haproxy = running(tmp_path / "haproxy.log", "haproxy", "-f", tmp_path / "haproxy.cfg")
         with haproxy, started(cluster, names) as clients:
             each(clients, Client.write)
+            if "valkey-glide/cluster" in names:
+                sleep(GLIDE_REFRESH_S)
             cut_off(cluster, nodes[0])
             cut_s = monotonic()
             each(clients, Client.recover)

@@ -78,7 +78,7 @@ def test_three_nodes_outlive_leaders_that_die_stall_end_or_lose_their_disk(tmp_p
         trial.conclude(ROUNDS * IN_A_ROUND["three"])
 
 
-needs_namespaces = pytest.mark.skipif(not has_namespaces(), reason="needs root and ip(8) to make network namespaces")
+needs_namespaces = pytest.mark.skipif(not has_namespaces(), reason="needs root, ip(8) and iptables(8)")
 
 
 @pytest.mark.root

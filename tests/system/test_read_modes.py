@@ -15,7 +15,7 @@ from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
 from tests.harness.resp2 import encode_command
 
-pytestmark = pytest.mark.skipif(not has_namespaces(), reason="needs root and ip(8) to make network namespaces")
+pytestmark = pytest.mark.skipif(not has_namespaces(), reason="needs root, ip(8) and iptables(8)")
 
 TRIES = 5
 OK, OLD, NEW = b"+OK\r\n", b"$3\r\nold\r\n", b"$3\r\nnew\r\n"
