@@ -31,7 +31,7 @@ class Library(NamedTuple):
     usual_flags: str
     """Tried if pkg-config is missing or does not know the library."""
     program: str
-    """Compiles and links only with a suitable version of the library."""
+    """A C test program that compiles and links only with a suitable version of the library."""
 
 
 LUA: Final = Library(
@@ -51,7 +51,7 @@ STATIC_LUA_PROGRAM: Final = (
     "void *__wrap_luaS_newlstr(void) { return __real_luaS_newlstr(); }\n"
     "lua_CFunction used[] = {luaopen_base, luaopen_string, luaopen_table, luaopen_math, luaopen_debug};"
 )
-"""Links only where kvservice/scripting/lua_strings.h can replace how Lua hashes strings."""
+"""A C test program that links only if kvservice/scripting/lua_strings.h can replace Lua's string hashing."""
 NGHTTP2: Final = Library(
     "libnghttp2-dev",
     ("libnghttp2",),
@@ -94,7 +94,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "replication.http2.compiled": (NGHTTP2, OPENSSL),
     "replication.wire_compiled": (),
 }
-"""Each module with its libraries. Each has a Python fallback with the same results; persistence/compiled.py chooses."""
+"""The C libraries of each module. persistence/compiled.py chooses between a module and its Python fallback."""
 
 SWITCH_ADVICE: Final = "To install without compiled modules, set REDAN_COMPILED=no. Redan is slower then."
 
@@ -110,7 +110,7 @@ class Plan(NamedTuple):
     """Why the other modules are left out."""
 
     def notice(self) -> str:
-        """Return one line that says what is left out, why, and what helps. It is empty if nothing is left out."""
+        """Return one line that says what is left out, why, and what to install; empty if nothing is left out."""
         if not self.obstacle:
             return ""
         left_out = ", ".join(name for name in MODULES if name not in self.flags) if self.flags else "compiled modules"
@@ -153,7 +153,7 @@ def make_plan() -> Plan:
 
 
 def _candidates(library: Library) -> Iterator[list[str]]:
-    """Yield the flags with which a library may be found."""
+    """Yield the sets of compiler flags to try for a library: those from pkg-config, then the defaults."""
     for name in library.pkg_config_names:
         flags = _output_of([os.environ.get("PKG_CONFIG", "pkg-config"), "--cflags", "--libs", name])
         if flags is not None:

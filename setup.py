@@ -1,4 +1,4 @@
-"""Build the compiled modules, and keep the client apart from the distribution `redan-client`.
+"""Build the compiled modules, and package the client so that it shares no file with the distribution `redan-client`.
 
 compiled_modules.py says which modules this machine can build. The others are left out, because each has a Python
 fallback. An error in a module that can be built fails the build.
@@ -15,7 +15,7 @@ from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 from setuptools.errors import CCompilerError
 
-# A build backend runs this file without its folder in the path.
+# A build backend runs this file without its folder in sys.path.
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 from compiled_modules import SWITCH_ADVICE, make_plan
@@ -63,7 +63,7 @@ def extensions() -> list[Extension]:
 
 
 class StopAtFirstError(build_ext):
-    """Compiles the modules in parallel. After an error it starts no more, so that the error stays in view."""
+    """Compiles the modules in parallel. After an error it starts no more, so that the error is printed last."""
 
     command_name = "build_ext"
     """The name under which setuptools looks up the options."""
@@ -81,19 +81,19 @@ class StopAtFirstError(build_ext):
 
 
 def description() -> str:
-    """Return README.md for the package's page, which has nothing that a link to another file could lead to."""
+    """Return README.md for the package's PyPI page, with relative links, which would break there, as plain text."""
     return re.sub(r"!?\[([^]]+)]\((?!https?:)[^)]+\)", r"\1", Path("README.md").read_text(encoding="utf-8"))
 
 
 class KeepClientApart(build_py):
-    """Packages in which no file belongs to the distribution `redan-client` too, so that either may come and go.
+    """Shares no file with the distribution `redan-client`, so that each can be installed and removed independently.
 
-    The client lies in kvservice/redan_client, and a module `redan_client` leads there. Where `redan-client` is there
-    too, its package of that name comes first.
+    The client is moved to kvservice/redan_client, and a module redan_client.py redirects imports there. If
+    `redan-client` is installed too, Python imports its package instead of that module.
     """
 
     def run(self) -> None:
-        """Put the packages into the build folder, and nothing that an earlier build left there."""
+        """Empty the build folder, copy the packages into it, and move the client."""
         if self.editable_mode:
             super().run()
             return

@@ -1,6 +1,6 @@
 """Install packages of conda-forge, with their dependencies, into a folder: `conda_packages.py FOLDER NAME=VERSION...`.
 
-This needs neither root nor conda. A version such as 3.14 stands for the newest release that begins so.
+This needs neither root nor conda. A version such as 3.14 selects the newest 3.14.x release.
 
 Guarantees: does nothing if the folder already has these packages. After a failure, the next run starts from scratch.
 """

@@ -1,7 +1,7 @@
-"""Say below the log of `make run` that the node is ready, and what to type first: `greet.py PID`, a child of the node.
+"""For `make run`: print that the node is ready, and a first command to try. Run as `greet.py PID`.
 
-Guarantees: ends when the node is ready or gone, and after a minute in any case; asks past every proxy.
-Leaves to the caller: giving the process id of the node, and running it with the node's environment.
+Guarantees: exits when the node is ready or has exited, and after a minute at most; ignores HTTP proxy settings.
+Leaves to the caller: starting this as a child of the node, whose process id is PID, and with the node's environment.
 """
 
 import os
@@ -18,7 +18,7 @@ POLL_SECONDS = 0.1
 
 
 def is_ready(config: Config) -> bool:
-    """Ask the node whether clients may come."""
+    """Return whether the node's readiness probe succeeds."""
     connection = HTTPConnection(config.admin_addr.host, config.admin_addr.port, timeout=1)
     try:
         connection.request("GET", "/readyz")
@@ -30,7 +30,7 @@ def is_ready(config: Config) -> bool:
 
 
 def first_command(config: Config) -> str:
-    """Return a command that stores a first key, with what this machine has."""
+    """Return a command that stores a first key, using redis-cli if it is installed and otherwise `redan ctl`."""
     host, port = config.resp_addr.first[:2]
     if not shutil.which("redis-cli"):
         endpoint = "" if config.grpc_addr.port == 7400 else f" --endpoint {config.grpc_addr.first}"
@@ -42,7 +42,7 @@ def first_command(config: Config) -> str:
 
 
 def main() -> None:
-    """Wait for the node, then greet."""
+    """Wait until the node is ready, then print the message."""
     node = int(sys.argv[1])
     config = load_config({}, os.environ).config
     ends = time.monotonic() + WAIT_SECONDS_MAX

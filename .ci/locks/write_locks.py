@@ -1,11 +1,11 @@
 """Write requirements.lock and requirements-dev.lock from what is installed in the running virtual environment.
 
-With an argument, write one of LOCKS instead: what checks the chart, what users' programs are made of and what builds
-wheels have environments of their own, below build, of which one is then the running one.
+With a key of LOCKS as argument, write that lock file instead. Each of those tool sets has its own virtual environment
+under build/, and this script must then run with that environment's Python.
 
-Guarantees: requirements.lock holds exactly what the program needs at run time, with all that those need;
-    requirements-dev.lock holds what the `dev` group of pyproject.toml adds. One exact version a line, sorted, and no
-    registry.
+Guarantees: requirements.lock holds exactly the program's run-time dependencies, including transitive ones;
+    requirements-dev.lock holds what the `dev` group of pyproject.toml adds. Each line pins one version, lines are
+    sorted, and no index URL is written.
 Leaves to the caller: putting the wanted versions into the environment first.
 """
 
@@ -26,7 +26,7 @@ LOCKS = {
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
     "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),
 }
-"""By the group of dependencies in pyproject.toml."""
+"""The lock file and its header text, for each dependency group in pyproject.toml."""
 
 
 def closure(requirements: list[str]) -> dict[str, str]:
@@ -55,7 +55,7 @@ def write(file_name: str, purpose: str, pins: dict[str, str]) -> None:
 
 
 def main() -> None:
-    """Write the files of the running environment."""
+    """Write the lock files for the virtual environment that runs this script."""
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
     if sys.argv[1:]:
         (group,) = sys.argv[1:]

@@ -1,6 +1,6 @@
 """Runs the backup commands for tests, and provides a local S3 server.
 
-Guarantees: leaving a context leaves no process behind. The variables for S3 always name the local server and its keys.
+Guarantees: leaving a context leaves no process behind. The S3 server listens only on 127.0.0.1.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def back_up(target: object, node: NodeProcess, *options: str, code: int = 0) -> 
 
 
 def redan(*arguments: object, code: int = 0) -> str:
-    """Run a command in this process, which saves the start of an interpreter. It must not call a node."""
+    """Run a `redan` command in this process, to save starting an interpreter. It must not connect to a node."""
     said = StringIO()
     with redirect_stdout(said), redirect_stderr(said):
         ended = run_command([str(argument) for argument in arguments])
@@ -56,7 +56,7 @@ def listed(target: object) -> Any:
 
 
 def restored(target: object, folder: Path, *options: object) -> NodeProcess:
-    """Restore; return the node, not started."""
+    """Restore a backup into the data directory of a new node; return the node, not started."""
     node = NodeProcess(folder)
     redan("restore", target, "--data-dir", node.data_dir, *options)
     return node

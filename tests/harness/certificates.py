@@ -21,7 +21,7 @@ from replication.peer_pems import PeerTls
 def authority(directory: Path, name: str, *, signer: Path | None = None, key=None, extension=None) -> Path:
     """Make a CA, or an intermediate one under ``signer``. Return the path of its certificate; its key is beside it.
 
-    ``extension`` is added, or replaces the usual one of its kind.
+    ``extension`` is added to the certificate, and replaces a default extension of the same type.
     """
     path = directory / f"{name}.pem"
     extensions = [x509.BasicConstraints(ca=True, path_length=None), *([extension] if extension else [])]

@@ -127,7 +127,7 @@ class ProxiedCluster(ClusterProcesses):
         return found[0]
 
     def kill(self, node: ClusterNode, *, silently: bool = False) -> None:
-        """Kill a node. Its clients see their connections close or, as if its machine had lost power, nothing."""
+        """Kill a node and close its clients' connections. With ``silently`` they hang instead, as in a power loss."""
         with self._lock:
             listener = self._listeners[node.name]
             self._selector.unregister(listener)

@@ -1,7 +1,7 @@
-"""A cluster in one thread, with real nodes, cores and logs, in-memory disks, and a network that the test steps.
+"""A cluster in one thread, with real nodes, Raft cores and logs, in-memory disks, and a simulated network.
 
-Tests read: make a cluster, do something, ``settle`` (everything that needs no time happens), look. Time passes with
-``tick`` only. A member that is killed keeps its disk; one whose power is cut keeps what was synced.
+A typical test creates a cluster, acts on it, calls ``settle`` to finish all pending writes and deliveries, and checks
+the result. Time passes only with ``tick``. A killed member keeps all it wrote; after a power cut only what was synced.
 """
 
 from __future__ import annotations
@@ -164,7 +164,7 @@ class Switchboard:
     def _hand_over(self, to: Member, messages: list[Message]) -> None:
         name, settings = self._member.name, self._member.node.raft.settings
         if isinstance(to.node, LeasedNode):
-            # The greeting of the connection.
+            # On a real connection, the handshake announces for how long the sender honours leases.
             to.node.promised(name, settings.election_ticks_min * TICK_MS if settings.read_lease else 0)
         to.node.receive(name, self._incarnation, messages)
 
@@ -266,7 +266,7 @@ class Cluster:
             self.tick()
         raise AssertionError("it did not become so in time")
 
-    # -- who leads ----------------------------------------------------------------------------------------------------
+    # -- leadership ---------------------------------------------------------------------------------------------------
 
     @property
     def leader(self) -> Member:
@@ -284,7 +284,7 @@ class Cluster:
     def elect(self, name: str = "n1") -> Member:
         """Have a member win the first election."""
         if self.settings.read_lease:
-            # Nobody gives a vote away before.
+            # With leases, a node that has just started grants no vote until its minimum election timeout has passed.
             self.tick(self.settings.election_ticks_min - 1)
         self.members[name].node.raft.campaign()
         self.tick()
@@ -315,7 +315,7 @@ class Cluster:
         return waiter
 
     def change(self, *changes: Change) -> list[Exception | None]:
-        """Change the membership at the leader; the returned object receives the outcome."""
+        """Change the membership at the leader; the outcome (None or an error) is appended to the returned list."""
         outcome: list[Exception | None] = []
         self.leader.node.change(changes, outcome.append)
         return outcome

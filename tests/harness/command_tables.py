@@ -1,9 +1,9 @@
 """Recorded replies of real servers to COMMAND INFO and COMMAND DOCS, so that tests need only Redis 7.0.
 
-The oracle of a command is the first server that has it: Redis 7.0, 7.2, 8.8, then Valkey 9.1. The newer servers are
-recorded in tests/recorded/SERVER/commands.txt: every command that the servers before them lack, or to which they add
-an option. A line is the name, a tab, the reply of COMMAND INFO, a tab, and that of COMMAND DOCS, in RESP2 with blanks
-for line ends. Prose is left out.
+A command's reference server (oracle) is the first that has it: Redis 7.0, 7.2, 8.8, then Valkey 9.1. For each newer
+server, tests/recorded/SERVER/commands.txt has the commands that it adds, or to which it adds an option. A line has
+three tab-separated fields: the name and the replies to COMMAND INFO and COMMAND DOCS, in RESP2 with a space for each
+CRLF. Descriptive fields, such as the summary, are left out.
 
 ``python -m tests.harness.command_tables`` records them again.
 """
@@ -20,7 +20,7 @@ from tests.harness.resp2 import bulk_of, parts_of
 
 PROSE = (b"summary", b"complexity", b"history", b"replaced_by", b"notes", b"subcommands")
 FOREIGN_GROUPS = (b"module", b"array")
-"""Types that Redan does not have."""
+"""Command groups that Redan does not implement."""
 _TOKEN = re.compile(rb"\$5\r\ntoken\r\n\$\d+\r\n(.*?)\r\n")
 
 
@@ -33,7 +33,7 @@ class Description(NamedTuple):
 
 
 def descriptions_of(name: str, oracle: Oracle) -> list[Description]:
-    """Return the description of a command by its oracle, and then those of servers that add options to it."""
+    """Return a command's description from the first server that has it, then from those that add options to it."""
     found = [_asked(name, oracle), *(_recorded(server).get(name) for server in NEWER_SERVERS)]
     return [description for description in found if description]
 
@@ -80,7 +80,7 @@ def _line_of(name: str, description: Description) -> bytes:
 
 
 def recordings() -> dict[Server, bytes]:
-    """Ask the real servers; return the contents of their files."""
+    """Query the real servers; return the contents of commands.txt for each newer server."""
     known: dict[str, set[bytes]] = {}
     files = {}
     with ExitStack() as stack:

@@ -1,13 +1,13 @@
 """A disk in memory that fails calls, loses what was not synced, and flips bits: a `persistence.disk.Disk` for tests.
 
-Model, harsher than a real disk where that costs nothing:
-- A power cut keeps, of the 512-byte sectors written since their last sync, any subset; each sector old or new.
-- Names (create, rename, unlink) survive from `fsync_dir` of their directory on; a power cut keeps a prefix of the later
-  ones, in order, as a journal does. Directories themselves survive at once.
+The failure model, which is harsher than a real disk where that is easy to simulate:
+- After a power cut, each 512-byte sector written since its last sync has either its old or its new content.
+- A create, rename or unlink is durable after `fsync_dir` of its directory. Of the unsynced ones, a power cut keeps a
+  prefix, in order, as a journaling file system does. New directories are durable immediately.
 - `pwritev_durable` makes durable what it wrote and nothing else.
 - A failed sync leaves the pages readable but clean: a later sync reports success without writing them, as Linux does.
-- A write that fails has written half.
-Leaves to the caller: choosing the subset (`keep`), so that tests enumerate and simulations draw.
+- A failed write still writes the first half of its data.
+Leaves to the caller: choosing which sectors survive (`keep`). Tests try each case; simulations choose at random.
 """
 
 from collections import Counter
@@ -34,7 +34,7 @@ def keep_none(_path: Path, _sector: int) -> bool:
 
 
 class PowerCutError(BaseException):
-    """The power failed at a call, and all later calls fail like this. No code under test catches it."""
+    """Raised by the call at which the power is cut, and by all later calls. No code under test catches it."""
 
 
 class _File:
@@ -56,7 +56,7 @@ class _File:
         self.dirty -= set(chosen)
 
     def after_power_cut(self, path: Path, keep: KeepSector) -> bytes:
-        """Return what is left with the chosen dirty sectors."""
+        """Return the content after a power cut in which only the dirty sectors chosen by ``keep`` reached the disk."""
         kept = {sector for sector in sorted(self.dirty) if keep(path, sector)}
         ends = [min((sector + 1) * SECTOR_BYTES, len(self.cache)) for sector in kept]
         return self._merged(kept, max([len(self.durable), *ends]))
@@ -99,7 +99,7 @@ class FaultyDisk:
         self._cut_before, self._cut_after = (None, position) if after else (position, None)
 
     def after_power_cut(self, keep: KeepSector = keep_none, names_kept: int = 0) -> "FaultyDisk":
-        """Return the disk as it is when the power is back; names_kept of the unsynced name changes survived."""
+        """Return the disk after a power cut. The first ``names_kept`` unsynced directory changes survive."""
         names = dict(self._durable_names)
         for _, changes in self._pending[:names_kept]:
             _apply(names, changes)
@@ -243,7 +243,7 @@ class FaultyDisk:
                     _apply(self._durable_names, changes)
             self._pending = [change for change in self._pending if change[0] != directory]
 
-    # ---- how it works
+    # ---- internals
 
     def _file(self, handle: int) -> tuple[Path, _File]:
         self._check_power()
@@ -288,7 +288,7 @@ class FaultyDisk:
         raise PowerCutError
 
     def begin_change(self, call: str, file: str) -> None:
-        """Count a changing call, and let it fail or cut the power before it when that was asked for."""
+        """Record a call that changes the disk, and inject the error or power cut that is planned before it, if any."""
         self._check_power()
         self.calls.append((call, file))
         if self._cut_before == len(self.calls):
@@ -296,7 +296,7 @@ class FaultyDisk:
         self._check_fault(call, file)
 
     def end_change(self) -> None:
-        """Cut the power after a changing call when that was asked for."""
+        """Cut the power if that is planned after the current call."""
         if self._cut_after == len(self.calls):
             self.cut_power()
 

@@ -1,10 +1,10 @@
 """Failovers of a cluster of real processes under load: the faults, and the checks that follow them.
 
-A failover: the leader is made to lead no more, and another node leads in a later term and acknowledges writes, while
-clients go on through all nodes. Then what was done is undone and the cluster becomes whole.
+In each failover, a fault deposes the leader, and another node must lead in a later term and acknowledge writes while
+clients keep sending to all nodes. Then the fault is undone, and all nodes must catch up.
 
-Guarantees: every wait has a bound; on the way out of ``Trial`` by an error the logs of the nodes are kept in build/.
-Leaves to the caller: which faults, in which order.
+Guarantees: every wait has a timeout; if ``Trial`` exits with an error, the nodes' logs are saved in build/.
+Leaves to the caller: choosing the faults and their order.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from tests.harness.links import Links
 from tests.harness.process import POLL_S, TIMEOUT_S
 
 SMALL: Final = ("--wal-segment-bytes", "64kb", "--snapshot-every-bytes", "64kb")
-"""A log so short that a node which was down for long needs a snapshot to catch up."""
+"""Options that keep the log so short that a node needs a snapshot to catch up after a long downtime."""
 ASK_S: Final = 1.0
 FILLERS: Final = 1000
-"""The most values of some kilobytes that are written to fill a small disk."""
+"""The maximum number of SETs, of a few kilobytes each, that are sent to make a node run out of disk space."""
 DAMAGED_BYTES: Final = range(4096, 48 * 1024)
 """The size range of the log segment to damage, so that it is neither new nor almost full."""
 PROMOTION_S: Final = 0.03
@@ -109,7 +109,7 @@ class Trial:
         middle = f", {gaps[len(gaps) // 2] * 1000:.0f} ms in the middle, at most {gaps[-1] * 1000:.0f}" if gaps else ""
         return f"{self.name}: {len(self.failovers)} failovers{middle}; {self.load}"
 
-    # ---- who leads
+    # ---- leadership
 
     def serving(self) -> list[ClusterNode]:
         """Return the nodes that clients try; also called by other threads."""
@@ -146,7 +146,7 @@ class Trial:
         """Return a node, not started, that will join."""
         nodes = dict(self.cluster.nodes)
         node = self.cluster.joining(name)
-        # Callers look at the nodes meanwhile, so they get new ones instead of more.
+        # Client threads read the dict concurrently, so it is replaced with a new one.
         self.cluster.nodes = {**nodes, name: node}
         return node
 
@@ -212,10 +212,10 @@ class Trial:
         self.cluster.until(condition, what)
         self.load.raise_failure()
 
-    # ---- what must be true
+    # ---- final checks
 
     def conclude(self, failovers: int) -> None:
-        """Stop the load, and check the histories, the journals, the counter, and that all nodes have the same state."""
+        """Stop the load, and check the histories, the journals, and that all nodes have the same state."""
         assert len(self.failovers) == failovers
         self.wait_until_whole()
         self.load.settle()
@@ -224,7 +224,7 @@ class Trial:
         states: dict[int, dict[str, str]] = {}
 
         def agree() -> bool:
-            # A state gets a digest when a second of the log's time begins: something has to be written for that.
+            # Nodes compute a state digest when the log's timestamps enter a new second, which takes a write.
             connection = Connection(leader)
             try:
                 connection.ask([b"INCR", b"compared"])
@@ -269,7 +269,7 @@ def kill_in_promotion(name: str, random: Random) -> Fault:
     def act(node: ClusterNode) -> Undo:
         asking = threading.Thread(target=_promote, args=(node, name), daemon=True)
         asking.start()
-        # Nothing is waited for: this says how far the change gets, from not at all to the answer.
+        # A random delay, so that the kill comes anywhere from before the request to after its reply.
         time.sleep(PROMOTION_S * random.random())
         node.kill()
         asking.join(TIMEOUT_S)
@@ -296,7 +296,7 @@ def transfer(cluster: ClusterProcesses) -> Fault:
 
 
 def lose_disk(cluster: ClusterProcesses) -> Fault:
-    """Return a fault: kill the leader and remove its directory; it is started on an empty one."""
+    """Return a fault: kill the leader and delete its data directory; undoing it restarts the node without data."""
 
     def act(node: ClusterNode) -> Undo:
         node.kill()
@@ -346,7 +346,7 @@ def damage_log(trial: Trial) -> Fault:
     """Return a fault: kill the node and flip a bit in the middle of its log; it is started again and repairs itself."""
 
     def act(node: ClusterNode) -> Undo:
-        # A flip in the last record of a log looks like a write that the crash tore, so there have to be more.
+        # Damage in the last record looks like a torn write, so wait until the segment has several records.
         trial.cluster.until(
             lambda: len(_newest_segment(node)[1]) in DAMAGED_BYTES,
             f"some kilobytes in the newest segment of {node.name}",
@@ -392,7 +392,7 @@ def remove(cluster: ClusterProcesses) -> Fault:
 
 def _forget(cluster: ClusterProcesses, node: ClusterNode) -> None:
     node.kill()
-    # Callers look at the nodes meanwhile, so they get new ones instead of fewer.
+    # Client threads read the dict concurrently, so it is replaced with a new one.
     cluster.nodes = {name: one for name, one in cluster.nodes.items() if one is not node}
 
 
@@ -421,7 +421,7 @@ def _start_with_room(node: ClusterNode, ballast: Path) -> None:
 
 
 def _start(node: ClusterNode) -> None:
-    # Another process may have its old ports by now, and callers must not take that for the node.
+    # Another process may have its old ports by now, so clients must not connect to them.
     node.addresses = {}
     if node.log_path.exists():
         runs = len(list(node.log_path.parent.glob("*.log")))

@@ -5,8 +5,8 @@ so signals and exit codes work as usual.
 
 Guarantees: nodes that start one after the other come from different interpreters, so the members of a cluster do not
 share a hash seed. A fork server ends with the process that has started it.
-Leaves to the caller: asking ``can_fork`` first. TEST_FORK_NODES=no makes it say no. A test needs that if it looks at
-the start itself, or at resident memory: a fork counts the pages of libraries only from when it touches them.
+Leaves to the caller: calling ``can_fork`` first. It returns False with TEST_FORK_NODES=no. Tests of startup or of
+resident memory need that, because a forked process counts library pages as resident only once it touches them.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class _Server:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
             self._process = subprocess.Popen([sys.executable, "-m", __name__], cwd=ROOT, env=_ENVIRONMENT, **pipes)
             atexit.register(self._process.communicate)
-        # The node's parent exits at once, and meanwhile this process adopts orphans.
+        # The node is double-forked. As a subreaper, this process becomes its parent when the middle process exits.
         prctl = ctypes.CDLL(None).prctl
         assert prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)) == 0
         try:

@@ -1,18 +1,19 @@
 """Clients that record their operations on a cluster of real processes, and the check of that history.
 
-Callers are threads. Each has one connection at a time, to any node, and one command under way. Two kinds of keys:
+Each client (``Caller``) is a thread with one connection, to any node, and one command in flight. They use two kinds
+of keys:
 
-cells      of the simulator's ledger: strings, lists, hashes, sets and sorted sets, few at a time, on which all callers
-           meet. Each short history is judged for linearizability when it ends (kvservice/simulation/ledger).
-journals   one line of keys a caller, which only it appends numbers to and everybody reads. They live as long as the
-           load, so a node that answers from a state of long ago is found out, as is a write that is repeated.
+cells      Strings, lists, hashes, sets and sorted sets that all clients share, a few at a time. Each has a short
+           history, which is checked for linearizability when it ends (kvservice/simulation/ledger).
+journals   Strings to which one client appends numbers and which all clients read. They last for the whole run, so
+           they reveal very stale reads, and writes that were applied twice.
 
-What a caller may conclude: an answer is an answer; an error whose prefix says "not applied" is forgotten, and must then
-never be seen; ``UNKNOWN``, a broken connection and silence may have happened or not. It repeats nothing.
+A command with a normal reply was applied. One whose error prefix means "not applied" must never take effect. After
+``UNKNOWN``, a broken connection or a timeout, it may or may not have been applied. Clients never retry a write.
 
-Guarantees: leaving ``Load`` ends all threads; every wait has a bound; a history that is wrong is kept in build/ and its
-path is part of the error.
-Leaves to the caller: saying which nodes may be connected to, and calling ``settle`` once the cluster is well again.
+Guarantees: leaving ``Load`` ends all threads; every wait has a timeout; a history that fails its check is saved in
+build/, and the error names its path.
+Leaves to the caller: listing the nodes to connect to, and calling ``settle`` once the cluster is healthy again.
 """
 
 from __future__ import annotations
@@ -43,9 +44,9 @@ CALLERS: Final = 6
 READERS: Final = 3
 """Clients that only read journals. No write blocks them, so they also read from a deposed leader."""
 READ_REPLY_S: Final = 0.2
-"""A reader retries after this time, so that a paused leader finds reads that were sent after it was replaced."""
+"""A reader's timeout. It is short, so that a paused leader also gets reads sent after it was replaced."""
 PAUSE_S: Final = 0.012
-"""The pause between two commands of a client. Some hundred commands a second leave the processors to the nodes."""
+"""The mean pause between a client's commands. It limits the load to a few hundred a second, to spare the CPU."""
 REPLY_S: Final = 4.0
 """A client changes node after this time without a reply: longer than any failover, shorter than a test."""
 STAY_SHARE: Final = 0.97
@@ -155,7 +156,7 @@ class Entries(NamedTuple):
 
 
 class Journal:
-    """The keys that one caller appends to."""
+    """The keys that one client appends to."""
 
     def __init__(self, caller: str) -> None:
         self.keys: dict[bytes, Entries] = {}
@@ -177,7 +178,7 @@ class Journal:
 
 
 class Load:
-    """Callers on all nodes; use it as a context manager."""
+    """Client threads that send commands to all nodes; use it as a context manager."""
 
     def __init__(self, name: str, nodes: Callable[[], Sequence[Server]], seed: int, callers: int = CALLERS) -> None:
         self.ledger = KeptLedger(name, Random(seed))
@@ -210,7 +211,7 @@ class Load:
         return self._stopping.is_set()
 
     def nodes(self) -> Sequence[Server]:
-        """Return the nodes that a caller may try."""
+        """Return the nodes that a client may connect to."""
         return self._nodes()
 
     def emptiest(self, random: Random, *, of_readers: bool) -> Server | None:
@@ -219,11 +220,11 @@ class Load:
         return min(self.nodes(), key=lambda node: (taken[id(node)], random.random()), default=None)
 
     def direct(self, nodes: Callable[[], Sequence[Server]]) -> None:
-        """Send callers to other nodes, each when it connects the next time."""
+        """Replace the list of nodes. Each client uses the new list when it next connects."""
         self._nodes = nodes
 
     def note_acknowledged(self) -> None:
-        """Note that a write was acknowledged now; the caller of this holds the lock."""
+        """Record that a write was acknowledged now. Call this with the ledger's lock held."""
         now = time.monotonic()
         self.gap_s = max(self.gap_s, now - self.acknowledged_at)
         self.acknowledged_at = now
@@ -302,7 +303,7 @@ class Caller(threading.Thread):
         try:
             while not self._load.is_stopping:
                 self._call()
-                # The rate is bounded on purpose: nothing is waited for here.
+                # This sleep only limits the request rate.
                 time.sleep(PAUSE_S * 2 * self._random.random())
         except BaseException as error:
             self._load.failure = self._load.failure or error
@@ -335,7 +336,7 @@ class Caller(threading.Thread):
             try:
                 self._connection = Connection(self.server, READ_REPLY_S if self.is_reader else REPLY_S)
             except (OSError, KeyError):
-                # KeyError: it has not said yet where it listens.
+                # KeyError: the node has not logged its address yet.
                 return None
         return self._connection
 
@@ -399,7 +400,7 @@ class Caller(threading.Thread):
                 self._load.note_acknowledged()
 
     def read_journal(self, caller: Caller, key: bytes) -> bool:
-        """Read what a caller has appended; return whether it was answered. Raises RuleBroken if it is wrong."""
+        """Read and check a client's journal; return whether the read succeeded. Raises RuleBroken on a violation."""
         entries = caller.journal.keys[key]
         known = len(entries.acknowledged)
         try:

@@ -1,8 +1,8 @@
 """Misbehaving clients: byte streams that are almost valid RESP, and sockets that stall or close early.
 
-Guarantees: every wait has a bound; ``exchange`` returns all that the server answered before it closed or was told that
-no more would come.
-Leaves to the caller: what is expected of the server.
+Guarantees: every wait has a timeout; ``exchange`` returns everything that the server sent before it closed the
+connection.
+Leaves to the caller: checking the server's replies.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ COMMANDS: Final = strategies.lists(strategies.lists(TEXTS, min_size=1, max_size=
 
 @strategies.composite
 def mutated(draw: strategies.DrawFn) -> bytes:
-    """Draw the encoding of some commands with up to three places cut, overwritten or filled with a fragment."""
+    """Generate encoded commands with up to three mutations: bytes deleted, overwritten or inserted."""
     stream = bytearray(encode_commands(draw(COMMANDS)))
     for _ in range(draw(strategies.integers(0, 3))):
         at = draw(strategies.integers(0, len(stream)))

@@ -34,7 +34,7 @@ class InProcess:
         self.set_now(now_ms)
 
     def set_now(self, now_ms: int) -> None:
-        """Move time to ``now_ms``, as an entry's stamp does."""
+        """Move time to ``now_ms``, as applying a log entry with that timestamp does."""
         self.clock.now_ms = self.clock.stamp_ms = now_ms
 
     def pass_ms(self, duration_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""A minimal state machine of strings under keys, and records of a test's reads and writes.
+"""A minimal key-value state machine, and objects that record the outcome of a test's reads and writes.
 
 Guarantees: entries are applied once and in order, and no waiter is answered twice, or the test fails.
 """
@@ -59,7 +59,7 @@ class KeyValues:
             self.load(snapshot)
 
     def load(self, snapshot: Snapshot) -> None:
-        """Take over the state of a snapshot."""
+        """Replace the state with that of a snapshot."""
         self.values = dict(snapshot.values)
         self.applied = list(snapshot.applied)
 

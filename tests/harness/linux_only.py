@@ -1,4 +1,4 @@
-"""The names that Python has only on Linux, and a way to run a node without them."""
+"""The standard library attributes that exist only on Linux, and a way to run a node without them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ sys.addaudithook(hide_files)
 
 
 def environment_without_linux(folder: Path) -> dict[str, str]:
-    """Return the variables with which a Python process has neither those names, /proc, /sys nor compiled modules."""
+    """Return environment variables that hide LINUX_ONLY, /proc, /sys and the compiled modules from Python."""
     folder.mkdir()
     (folder / "sitecustomize.py").write_text(_SITE_CUSTOMIZE)
     return {"PYTHONPATH": str(folder), "REDAN_COMPILED": "no"}

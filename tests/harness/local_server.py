@@ -1,6 +1,6 @@
-"""A whole node in this process, on the real disk, which a test can break.
+"""A whole node in this process, on the real disk, with disk errors that a test can inject.
 
-Guarantees: ``connect`` waits until the node is ready; every wait has a bound.
+Guarantees: ``connect`` waits until the node is ready; every wait has a timeout.
 Leaves to the caller: ending the node with ``stopped`` or ``ended``.
 """
 
@@ -23,9 +23,9 @@ WAIT_SECONDS: Final = 60.0
 
 
 class FailingDisk(RealDisk):
-    """The real disk; once ``is_failing`` is set, every call that must reach the device fails.
+    """The real disk; once ``is_failing`` is set, every file sync and every durable write fails.
 
-    ``is_failing_frames`` fails the frames of the log alone.
+    With ``is_failing_frames``, only durable writes fail, which is how the write-ahead log writes its frames.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,6 @@
 """A single consensus core, whose peers the test simulates.
 
-Built with any log, term and vote, all of it durable; driven by ``turn``, which does the driver's duties once.
+``node`` builds one with a given durable log, term and vote. ``turn`` processes one Ready, as the real driver would.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from replication.core.messages import AppendEntries, AppendReply, Entry, EntryKi
 from replication.core.raft import Raft, Role, Settings
 
 PLAIN = Settings(pre_vote=False, check_quorum=False, coalesce_bytes=0)
-"""The algorithm of the paper's section 5."""
+"""Basic Raft as in section 5 of the paper: no pre-vote, no CheckQuorum and no batching of appends."""
 STAMP_MS = 0
 TICKS_MAX = 1000
 
@@ -21,7 +21,7 @@ Outgoing = list[tuple[str, Message]]
 
 
 def entries(terms: Sequence[int], first: int = 1) -> list[Entry]:
-    """Return entries of these terms, one after the other."""
+    """Return consecutive entries, one for each of these terms."""
     return [
         Entry(term, first + at, EntryKind.COMMANDS, STAMP_MS, b"%d/%d" % (first + at, term))
         for at, term in enumerate(terms)
@@ -69,7 +69,7 @@ def candidate(raft: Raft) -> Raft:
 
 
 def leader(raft: Raft) -> Raft:
-    """Have the node elected by all others, and its no-op sent."""
+    """Make the node leader with the votes of all peers. The next ``turn`` sends its no-op entry."""
     candidate(raft)
     for peer in raft.peers:
         raft.step(peer, VoteReply(raft.term, True, False))

@@ -17,7 +17,7 @@ _ENTER: Final = 'mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/resolv.c
 
 
 class HostsFile:
-    """The only names that a process under ``wrapper`` can resolve. Skips the test without a mount namespace."""
+    """A private /etc/hosts, without DNS, for processes run under ``wrapper``. Skips the test if it cannot mount."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -38,6 +38,6 @@ class HostsFile:
 
 @contextmanager
 def dropping_packets(host: str, port: int) -> Iterator[None]:
-    """Let an address neither accept nor refuse connections: Linux drops a SYN while the accept queue is full."""
+    """Make connection attempts to an address hang, by filling its accept queue so that Linux drops each SYN."""
     with socket.create_server((host, port), backlog=0), socket.create_connection((host, port), TIMEOUT_S):
         yield

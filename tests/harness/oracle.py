@@ -4,7 +4,7 @@
 is one that `make servers` installs; a test that uses it has the marker ``tools``.
 
 Guarantees: ``send`` writes all commands at once and returns one raw RESP2 reply for each, or raises within the timeout.
-Leaves to the caller: FLUSHALL between conversations.
+Leaves to the caller: sending FLUSHALL between test cases.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ RECORDED = Path(__file__).resolve().parents[1] / "recorded"
 
 
 class Server(NamedTuple):
-    """A program to compare with."""
+    """A Redis or Valkey binary to compare with."""
 
     name: str
     version: tuple[int, int]
@@ -85,7 +85,7 @@ class Connection:
 
 
 class Oracle:
-    """A server of our own on a Unix socket, without persistence. Use it as a context manager."""
+    """A private Redis or Valkey process on a Unix socket, without persistence. Use it as a context manager."""
 
     def __init__(self, *options: str, server: Server = REDIS_7_0, environment: dict[str, str] | None = None) -> None:
         if not server.path.exists():

@@ -1,6 +1,6 @@
 """A node's peer server and links without the rest of the node, and a listener that records their events.
 
-Guarantees: every wait has a bound; addresses are 127.0.0.x, ports are the system's choice.
+Guarantees: every wait has a timeout; addresses are 127.0.0.x, and the kernel chooses the ports.
 Leaves to the caller: ending every node with ``stop`` (``async with`` does it).
 """
 
@@ -61,7 +61,7 @@ class Listener:
         self.digests: list[tuple[str, StateDigest]] = []
         self.events: list[tuple[PeerEvent, str, str]] = []
         self.batches: list[int] = []
-        """How many messages each call brought."""
+        """The number of messages in each call of ``receive``."""
         self.raises: Exception | None = None
 
     def receive(self, sender: str, incarnation: int, messages: list[Message]) -> None:
@@ -128,7 +128,7 @@ class Forwarding:
 
 
 class PeerNode:
-    """One node's peer plane."""
+    """The parts of one node that talk to its peers: server, outgoing links and snapshot transfer."""
 
     is_compiled = QUICK.is_compiled
 
@@ -222,7 +222,7 @@ class PeerNode:
         self.peers.peers_changed(Configuration(tuple(sorted(addresses)), addresses=addresses))
 
     async def has_opened(self, *others: PeerNode) -> None:
-        """Wait for streams to the current processes. A stream to an earlier one looks open until its end is read."""
+        """Wait for a stream to each node's current incarnation; one to an earlier incarnation may still look open."""
 
         def leads_to(other: PeerNode) -> bool:
             link = self.peers.links.get(other.name)
@@ -262,7 +262,7 @@ class Proxy:
         self.connections = 0
 
     async def __aenter__(self) -> Self:
-        # asyncio's own server accepts in tasks that nobody can wait for, so it leaks a connection that comes late.
+        # asyncio.start_server accepts in tasks that cannot be awaited, so it leaks connections made during shutdown.
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=16)
         self._listener.setblocking(False)
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
@@ -277,7 +277,7 @@ class Proxy:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await asyncio.sleep(0)  # an aborted transport closes its socket in the next turn
+        await asyncio.sleep(0)  # an aborted transport closes its socket in the next loop iteration
 
     def stall(self) -> None:
         """Stop relaying; connections stay open."""

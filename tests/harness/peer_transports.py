@@ -1,4 +1,4 @@
-"""Runs tests of the peer plane on the compiled transport and on grpc.aio."""
+"""Runs tests of node-to-node communication on the compiled transport and on grpc.aio."""
 
 from __future__ import annotations
 

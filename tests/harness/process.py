@@ -1,7 +1,7 @@
 """A node as a real process, on ports that the kernel chooses.
 
 Guarantees: ``NodeProcess`` returns from ``start`` when the node is ready or raises with its log; leaving the context
-leaves no process behind; every wait has a bound.
+leaves no process behind; every wait has a timeout.
 Leaves to the caller: the data directory, which outlives the process, so that a second one may start on it.
 """
 
@@ -27,7 +27,7 @@ from redis.retry import Retry
 from tests.harness.fork_server import ForkedNode, can_fork
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-# Waits are over in seconds; a machine that does much else may take this long.
+# Waits normally end within seconds, but can take this long on a busy machine.
 TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.01
 PLANES: Final = ("resp", "grpc", "peer", "admin")
@@ -43,9 +43,9 @@ class NodeProcess:
         self.environment: dict[str, str | None] = {}
         """Environment variables of the node in addition to those of the test; None removes one."""
         self.code = ROOT
-        """The checkout whose program runs."""
+        """The source tree from which the node runs."""
         self.wrapper: tuple[str, ...] = ()
-        """A command that prepares the process and then executes its arguments."""
+        """A command prefix, such as `unshare`, that sets up the process and then executes the node."""
         self._process: subprocess.Popen[bytes] | ForkedNode | None = None
         self.addresses: dict[str, tuple[str, int]] = {}
 

@@ -1,8 +1,8 @@
 """Consensus cores with simulated disks and network, which the scenarios of tests/scripts/raft step through.
 
-Each member is a shipped ``Raft`` with the driver's duties done in the order of its docstring. Every step is told as a
-line to ``tell``. Nothing happens by itself: no time passes, no message arrives, unless asked for.
-Leaves to the caller: what to do, and the bound on it.
+Each member is the production ``Raft`` class, driven in the order that replication/core/raft.py documents. Every event
+is passed to ``tell`` as a line of text. Time passes and messages arrive only when the caller requests it.
+Leaves to the caller: choosing the steps, and limiting their number.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from tests.harness import raft_words
 Tell = Callable[[str], None]
 STAMP_MS = 0
 STEPS_MAX = 200
-"""The most Readies of one member in a row; more means an endless loop."""
+"""The maximum number of consecutive ``Ready`` batches of one member; more means an endless loop."""
 
 
 class SnapshotReport(NamedTuple):
-    """The result that a sender's driver receives for a snapshot that it has streamed."""
+    """Reports to the sender of a snapshot whether the transfer succeeded."""
 
     ok: bool
 
@@ -38,7 +38,7 @@ class Letter(NamedTuple):
 
     @property
     def kind(self) -> str:
-        """What ``deliver kind=`` selects by."""
+        """The message type, as a script names it in ``deliver kind=``."""
         return "report" if isinstance(self.content, SnapshotReport) else raft_words.kind(self.content)
 
     def told(self) -> str:
@@ -64,7 +64,7 @@ class Disk:
     def __init__(self, hard_state: HardState, snapshot: InstallSnapshot, entries: Iterable[Entry]) -> None:
         self.hard_state = hard_state
         self.snapshot = snapshot
-        """The newest; there is always one, at index 0 if nothing else."""
+        """The newest snapshot. A member that has taken none has an empty one at index 0."""
         self.first_index = snapshot.last_index + 1
         """Entries before this one are deleted."""
         self.entries = list(entries)
@@ -106,7 +106,7 @@ class Disk:
         return RaftLog(self.last_index, runs[-1][1], snapshot.last_index, committed=committed, runs=runs)
 
     base_term = 0
-    """Term of the entry before ``first_index``, where the snapshot is not the one that ends there."""
+    """The term of the entry before ``first_index``; used if the snapshot does not end at that entry."""
 
     def compact(self, index: int) -> None:
         """Delete entries up to ``index``, which the snapshot covers."""
@@ -300,5 +300,5 @@ class Group:
         raise AssertionError("the group never comes to rest")
 
     def configuration_of(self, name: str) -> Configuration:
-        """Return the members as ``name`` has applied them."""
+        """Return the cluster configuration that member ``name`` has applied."""
         return self.members[name].raft.configuration

@@ -1,9 +1,10 @@
 """Consensus cores under a random schedule: messages lost, repeated and out of order, crashes, slow and lost disks.
 
-Each member is a shipped ``Raft`` with a driver that keeps the order of its docstring, on a disk that keeps what was
-finished when the member crashed. The schedule checks throughout what Raft promises (thesis, figure 3.2): one leader
-a term, logs that match, committed entries that never change and that every later leader has, a majority of disks behind
-every commitment, and no read before what was committed when it came.
+Each member is the production ``Raft`` class, driven in the order that replication/core/raft.py documents. Its disk
+keeps only the writes that completed before a crash. The schedule continuously checks Raft's safety properties (thesis,
+figure 3.2): at most one leader per term, log matching, leader completeness, and that committed entries never change. It
+also checks that a read sees all that was committed before it and, in runs without membership changes, that each
+committed entry is on a majority of disks.
 Guarantees: the same seed gives the same run.
 """
 
@@ -76,10 +77,10 @@ class Schedule:
         for name in NAMES if changes else NAMES[:voters]:
             self.members[name] = Member(name, Disk(self.founding), self)
 
-    # -- what the members tell ----------------------------------------------------------------------------------------
+    # -- safety checks ------------------------------------------------------------------------------------------------
 
     def was_applied(self, member: Member, entry: Entry) -> None:
-        """Check an applied entry against what others have applied there."""
+        """Check an applied entry against what other members have applied at that index."""
         if entry.index not in self.committed:
             self.committed[entry.index] = entry
             self.committed_in[entry.index] = member.raft.term
@@ -129,7 +130,7 @@ class Schedule:
                 for earlier in range(first, index):
                     assert one.term_of(earlier) == other.term_of(earlier), (one.run_starts, other.run_starts)
 
-    # -- what happens -------------------------------------------------------------------------------------------------
+    # -- random events ------------------------------------------------------------------------------------------------
 
     def up(self) -> list[Member]:
         """Return the members that run."""
@@ -241,7 +242,7 @@ class Schedule:
                 member.advance()
 
     def read_one(self) -> None:
-        """Ask a leader for a read, which has to see all that is committed anywhere by now."""
+        """Start a ReadIndex read at each leader; it must see everything that any member has committed so far."""
         for member in self.leading():
             self.reads += 1
             member.read_floors[self.reads] = max(other.raft.log.committed for other in self.members.values())
@@ -250,7 +251,7 @@ class Schedule:
                 member.advance()
 
     def fetch_one(self) -> None:
-        """Let a disk answer a fetch."""
+        """Complete each member's oldest pending read of log entries from disk."""
         for member in self.up():
             if member.fetches:
                 member.answer_fetch()
@@ -316,7 +317,7 @@ class Schedule:
                 member.advance()
 
     def change_one(self) -> None:
-        """Propose a change of members: one step, or several at once."""
+        """Propose a membership change that consists of one to three single changes."""
         for member in self.leading():
             changes = [
                 Change(self.rng.choice([*ChangeKind][:4]), self.rng.choice(NAMES), "x:1")
@@ -329,7 +330,7 @@ class Schedule:
             member.advance()
 
     def lose_one(self) -> None:
-        """Replace the disk of a member, as long as fewer than a majority have lost theirs."""
+        """Give a member an empty disk, provided that a majority of the voters still have their data afterwards."""
         in_quarantine = [member for member in self.members.values() if member.disk.hard_state.quarantined]
         if len(in_quarantine) < (len(self.founding.voters) - 1) // 2 and self.rng.random() < 0.4:
             member = self.rng.choice([*self.members.values()])

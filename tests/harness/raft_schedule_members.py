@@ -1,8 +1,8 @@
 """Members of a random schedule, each with the real ``Raft``, a driver, and a simulated disk.
 
-The driver keeps the order of the core's docstring: persist, send, report, apply. Writes finish when the schedule says
-so.
-Leaves to the schedule: when anything happens, and checking what is told to it.
+The driver follows the order that replication/core/raft.py documents: persist, send, report, apply. The schedule decides
+when each write completes.
+Leaves to the schedule: the timing of all events, and checking the applied entries and restored snapshots.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STAMP_MS = 7
 
 
 class Letter(NamedTuple):
-    """A message in flight, with the restart counts of its sender and its receiver."""
+    """A message in flight, with the incarnation (number of starts) of its sender."""
 
     sender: str
     sender_life: int
@@ -173,7 +173,7 @@ class Member:
         raise AssertionError("the core never comes to rest")
 
     def take(self, ready: Ready) -> None:
-        """Begin the write of a Ready, send what need not wait, answer reads."""
+        """Start writing a Ready, send the messages that need not wait for the disk, and check for stale reads."""
         raft = self.raft
         if ready.snapshot is not None:
             self.disk.image = Image(*ready.snapshot[1:])
@@ -187,7 +187,7 @@ class Member:
             del self.read_floors[context]
 
     def apply(self) -> bool:
-        """Apply what is committed, first from the disk what was there at the start; return whether there was any."""
+        """Apply committed entries, beginning with those to replay from disk; return whether there were any."""
         log = self.raft.log
         entries = self.disk.between(log.applied + 1, log.replay_end)
         for entry in entries:
@@ -214,7 +214,7 @@ class Member:
         self.raft.persisted(write.term, write.last_index, STAMP_MS, write.last_term)
 
     def finish_some_writes(self, count: int) -> None:
-        """Make the oldest ``count`` writes durable with one report for all."""
+        """Make the oldest ``count`` writes durable, and report them to the core in one ``persisted`` call."""
         writes = self.writes[:count]
         del self.writes[:count]
         for write in writes:
@@ -224,7 +224,7 @@ class Member:
         self.raft.persisted(last.term, last.last_index, STAMP_MS, last.last_term)
 
     def receive(self, letter: Letter) -> None:
-        """Receive a message, unless its sender has restarted since."""
+        """Receive a message, unless one from a later incarnation of its sender has already arrived."""
         if letter.sender_life < self.peer_lives.get(letter.sender, 0):
             return
         self.peer_lives[letter.sender] = letter.sender_life

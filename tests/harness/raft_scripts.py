@@ -9,9 +9,9 @@ Layout of a script::
     n1 stores term 1, vote n1
     …
 
-What follows a command, up to an empty line, a comment or the next command, is its whole expected output. Words of a
-command: names, ``key=value``, ``key=(several values)``, and text in double quotes. ``quietly`` before a command hides
-that output. The commands are the methods of ``Story``; each says what it takes.
+What follows a command, up to an empty line, a comment or the next command, is its whole expected output. A command's
+arguments are names, ``key=value``, ``key=(several values)``, and text in double quotes. ``quietly`` before a command
+hides its output. The commands are the methods of ``Story``, whose docstrings give their syntax.
 
 Guarantees: ``rewritten`` changes nothing but what follows the commands.
 """
@@ -50,11 +50,11 @@ class Words(NamedTuple):
     """``key=value`` in order; a key may come more than once."""
 
     def values(self, key: str) -> list[str] | None:
-        """Return what ``key`` was given, or None."""
+        """Return the values of ``key``, or None if it is absent."""
         return next((values for known, values in self.keyed if known == key), None)
 
     def number(self, key: str, default: int) -> int:
-        """Return the number, yes (1) or no (0) that ``key`` was given."""
+        """Return the value of ``key`` as an integer; yes is 1 and no is 0."""
         values = self.values(key)
         return default if values is None else FLAGS[values[0]] if values[0] in FLAGS else int(values[0])
 
@@ -74,7 +74,7 @@ def cut(line: str) -> Words:
 
 
 class Story:
-    """One script's group, and what has happened since the last command."""
+    """The Raft group of one script, and the output of the current command."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -114,7 +114,7 @@ class Story:
         }
 
     def play(self, line: str) -> list[str]:
-        """Carry out a command; return what happened."""
+        """Run a command; return its lines of output."""
         self.told.clear()
         words = cut(line.removeprefix("quietly "))
         try:
@@ -123,13 +123,14 @@ class Story:
             return [f"refused, {type(error).__name__}: {error}".removesuffix(": ")]
         return [] if line.startswith("quietly ") else list(self.told)
 
-    # -- who there is -------------------------------------------------------------------------------------------------
+    # -- members ------------------------------------------------------------------------------------------------------
 
     def add_nodes(self, words: Words) -> None:
         """COUNT [voters=(…)] [learners=(…)] [index=I term=T] [log=1x3,2x1] [commit=I] [any of Settings].
 
-        The next names n1, n2 … begin with a snapshot of these members at I/T, and with the terms of ``log`` behind it;
-        without ``voters``, these names are the voters. ``voters=()`` is a node that knows nobody.
+        Add COUNT nodes, continuing the names n1, n2 …. Each starts with a snapshot at index I and term T, followed by
+        the entries of ``log``, where 1x3 means three entries of term 1. By default the new nodes are the voters.
+        ``voters=()`` gives them an empty configuration.
         """
         first = len(self.group.members) + 1
         names = [f"n{number}" for number in range(first, first + int(words.plain[0]))]
@@ -147,7 +148,7 @@ class Story:
         if entries and not term:
             term = entries[-1].term
         given: dict[str, Any] = {key: words.number(key, 0) for key in Settings._fields if words.values(key)}
-        # Every append for itself, unless the story is about those that wait for others.
+        # Appends are not batched unless the script sets coalesce_bytes.
         settings = Settings(**{"coalesce_bytes": 0, **given})
         for name in names:
             disk = Disk(HardState(term, ""), snapshot, entries)
@@ -155,14 +156,14 @@ class Story:
             self.group.add(name, settings, disk)
 
     def crash(self, words: Words) -> None:
-        """NAME…: forget all but the disk, and start again; messages to it are lost."""
+        """NAME…: restart these members from their disks; messages in flight to them are lost."""
         for name in words.plain:
             self.group.take(lambda letter, name=name: letter.receiver == name)  # type: ignore[misc]
             self.group.members[name].start()
         self.state(words)
 
     def lose_disk(self, words: Words) -> None:
-        """NAME [keep=I] [forget-term=yes]: lose what is stored after I, and start again in quarantine."""
+        """NAME [keep=I] [forget-term=yes]: delete the entries after index I, and restart in quarantine."""
         (name,) = words.plain
         disk = self.group.members[name].disk
         keep = words.number("keep", disk.snapshot.last_index)
@@ -175,14 +176,14 @@ class Story:
         """NAME NUMBER: set the value of every random draw; 0 gives the shortest timeout."""
         self.group.members[words.plain[0]].chance_value = int(words.plain[1])
 
-    # -- what comes in ------------------------------------------------------------------------------------------------
+    # -- inputs -------------------------------------------------------------------------------------------------------
 
     def campaign(self, words: Words) -> None:
-        """NAME."""
+        """NAME: start an election."""
         self._raft(words).campaign()
 
     def tick(self, words: Words) -> None:
-        """NAME COUNT: let so many ticks pass."""
+        """NAME COUNT: let COUNT ticks pass."""
         for _ in range(int(words.plain[1])):
             self._raft(words).tick()
 
@@ -192,39 +193,39 @@ class Story:
             self._raft(words).tick()
 
     def tick_election(self, words: Words) -> None:
-        """NAME: let the election timeout pass that the node has drawn; for a leader, the shortest one."""
+        """NAME: tick through the node's randomized election timeout; for a leader, through the minimum timeout."""
         raft = self._raft(words)
         is_leader = raft.role is Role.LEADER
         for _ in range(raft.settings.election_ticks_min if is_leader else raft.election_timeout):
             raft.tick()
 
     def propose(self, words: Words) -> None:
-        """NAME TEXT [size=BYTES] [times=N]."""
+        """NAME TEXT [size=BYTES] [times=N]: propose TEXT, or a payload of BYTES bytes, N times."""
         size = words.number("size", 0)
         for _ in range(words.number("times", 1)):
             payload = b"x" * size if size else words.plain[1].encode()
             self._raft(words).propose(EntryKind.COMMANDS, STAMP_MS, payload)
 
     def propose_change(self, words: Words) -> None:
-        """NAME [add=N] [promote=N] [demote=N] [remove=N] … in this order, [auto-leave=no]."""
+        """NAME [add=N] [promote=N] [demote=N] [remove=N]… [auto-leave=no]: propose these changes in order."""
         changes = [Change(CHANGES[key], values[0]) for key, values in words.keyed if key in CHANGES]
         self._raft(words).propose_change(changes, STAMP_MS, auto_leave=bool(words.number("auto-leave", 1)))
 
     def leave_joint(self, words: Words) -> None:
-        """NAME."""
+        """NAME: propose leaving the joint configuration."""
         self._raft(words).propose_change([], STAMP_MS)
 
     def read_index(self, words: Words) -> None:
-        """NAME CONTEXT…."""
+        """NAME CONTEXT…: start a ReadIndex read for each CONTEXT, a number that identifies the read."""
         for context in words.plain[1:]:
             self._raft(words).read_index(int(context))
 
     def transfer(self, words: Words) -> None:
-        """NAME TO."""
+        """NAME TO: transfer leadership to TO."""
         self._raft(words).transfer(words.plain[1])
 
     def forget_leader(self, words: Words) -> None:
-        """NAME."""
+        """NAME: make the node forget its current leader."""
         self._raft(words).forget_leader()
 
     def unreachable(self, words: Words) -> None:
@@ -234,7 +235,7 @@ class Story:
     # -- the disk, and the state machine ------------------------------------------------------------------------------
 
     def slow_disk(self, words: Words) -> None:
-        """NAME [yes|no]: keep writes under way until ``finish-write``."""
+        """NAME [yes|no]: keep disk writes pending until ``finish-write``."""
         self.group.members[words.plain[0]].is_disk_slow = words.plain[1:] != ["no"]
 
     def finish_write(self, words: Words) -> None:
@@ -270,10 +271,10 @@ class Story:
         member.disk.compact(index)
         member.raft.log.compact(index)
 
-    # -- what goes out ------------------------------------------------------------------------------------------------
+    # -- network ------------------------------------------------------------------------------------------------------
 
     def ready(self, words: Words) -> None:
-        """NAME…: store, send, apply."""
+        """NAME…: process these members' pending ``Ready`` batches: persist, send and apply."""
         for name in words.plain:
             self.group.advance(name)
 
@@ -284,7 +285,8 @@ class Story:
     def deliver(self, words: Words) -> None:
         """NAME… [from=(…)] [kind=(…)] [count=N] [newest-first=yes] [drop=(NAME…)] [keep=yes] [old-snapshot=yes].
 
-        Hand over what is on its way, and leave a copy there with ``keep``; lose what goes to the names in ``drop``.
+        Deliver the matching messages in flight to these members. With ``keep`` they also stay in flight, as duplicates.
+        Messages to the members in ``drop`` are lost.
         """
         dropped = words.values("drop") or []
         left = words.number("count", len(self.group.letters))
@@ -303,11 +305,11 @@ class Story:
         self._lose(lambda letter: letter.receiver in dropped)
 
     def drop(self, words: Words) -> None:
-        """[NAME…] [from=(…)] [kind=(…)]: lose what is on its way to these, or to all."""
+        """[NAME…] [from=(…)] [kind=(…)]: drop the matching messages in flight to these members, or to all."""
         self._lose(lambda letter: (not words.plain or letter.receiver in words.plain) and _fits(letter, words))
 
     def cut(self, words: Words) -> None:
-        """NAME OTHER… [one-way=yes]: lose whatever goes between the first and the others from now on."""
+        """NAME OTHER… [one-way=yes]: drop all future messages between NAME and the others."""
         first, *others = words.plain
         for other in others:
             self.group.cut.add((first, other))
@@ -315,12 +317,12 @@ class Story:
                 self.group.cut.add((other, first))
 
     def heal(self, words: Words) -> None:
-        """[NAME…]: end every cut, or those around these."""
+        """[NAME…]: restore the links of these members, or all links."""
         self.group.cut = {
             link for link in self.group.cut if words.plain and link[0] not in words.plain and link[1] not in words.plain
         }
 
-    # -- what there is ------------------------------------------------------------------------------------------------
+    # -- inspection ---------------------------------------------------------------------------------------------------
 
     def messages(self, words: Words) -> None:
         """Show the messages in flight."""
@@ -365,7 +367,7 @@ def _fits(letter: Letter, words: Words) -> bool:
 
 
 def rewritten(text: str) -> str:
-    """Return the script with what happens now after each command."""
+    """Run a script, and return it with each command's expected output replaced by its actual output."""
     story = Story()
     lines = text.rstrip("\n").split("\n")
     out: list[str] = []

@@ -66,7 +66,7 @@ def message(one: Message) -> str:
 
 
 def kind(one: Message) -> str:
-    """Name what ``deliver kind=`` selects by."""
+    """Return the message type, as a script names it in ``deliver kind=``."""
     return {
         AppendEntries: "append",
         AppendReply: "append-reply",
@@ -89,7 +89,7 @@ def _content(one: Message) -> str:
             if one.success:
                 return f"holds up to {one.index}"
             if not one.lost and not one.index:
-                return "is in a later term"  # nothing is refused that follows the beginning of the log
+                return "is in a later term"  # An append after index 0 always matches, so only the term can be wrong.
             hint = f"refuses {one.index}, try {one.hint_index}/{one.hint_term}"
             return f"{hint}, has lost entries" if one.lost else hint
         case Heartbeat():

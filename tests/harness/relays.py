@@ -1,11 +1,11 @@
 """TCP relays between the nodes of a cluster, which can cut a link in each direction without privileges.
 
 Each node is reached by its peers through a relay in this process, at the address that it advertises. The relay looks up
-which node's process has the other end of a connection, so it knows both ends of every link. What is cut is not passed
-on, nor is the end of a connection, until the link is healed; then all of it arrives, as after repeats by TCP.
+which node's process has the other end of a connection, so it knows both ends of every link. While a link is cut, its
+data and any close of the connection are held back. They arrive when it is healed, as they would by TCP retransmission.
 
-Guarantees: leaving ``Relays`` ends all connections and threads; a node that stalls delays nobody else.
-Leaves to the caller: nodes that run on this machine, and know each other by the addresses of the relays only.
+Guarantees: leaving ``Relays`` ends all connections and threads; a stalled node does not delay the other links.
+Leaves to the caller: running the nodes on this machine, and giving them only the relays' addresses for their peers.
 Reference: proc(5), /proc/net/tcp and /proc/[pid]/fd.
 """
 
@@ -49,10 +49,10 @@ def has_socket(pid: int, port: int) -> bool:
 
 
 class Relays:
-    """One relay for each node; use it as a context manager. ``pids`` has the running nodes' ids, by name."""
+    """One relay for each node; use it as a context manager. ``pids`` returns the running nodes' process ids."""
 
     def __init__(self, ports: Mapping[str, int], pids: Callable[[], Mapping[str, int]]) -> None:
-        """Listen for the nodes, of which each has its peer port."""
+        """Open a listening socket for each node; ``ports`` maps the nodes' names to their real peer ports."""
         self._ports = ports
         self._pids = pids
         self._cuts: set[tuple[str, str]] = set()

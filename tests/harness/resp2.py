@@ -1,6 +1,6 @@
 """RESP2 as a client sees it, for tests.
 
-Layout: replies are kept as their raw bytes, one ``bytes`` a reply, so that comparing them misses nothing.
+Layout: each reply is kept unparsed in one ``bytes`` object, so that comparisons are byte for byte.
 Reference: Redis serialization protocol specification, version 2.
 """
 

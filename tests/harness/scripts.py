@@ -8,12 +8,12 @@ Layout of a script::
     > GET greeting
     "hello\\x00world"
 
-A line ``@7.2`` before a command says that only servers from that version on answer so. Every script begins with an
+A line ``@7.2`` before a command means that the reply applies from that version on. Every script begins with an
 empty keyspace in database 0. A script in a folder such as ``redis-8.8`` or ``valkey-9.1`` has the replies of that
 server; all others have those of the installed redis-server.
 
 Guarantees: ``rewritten`` changes nothing but replies. ``python -m tests.harness.scripts FILE…`` rewrites files with
-what a real redis-server answers; replies to commands marked for a newer version are left alone.
+the replies of a real redis-server; replies to commands marked for a newer version are left alone.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ class Step(NamedTuple):
 
 
 def server_of(path: Path) -> Server:
-    """Return the server whose replies a script has."""
+    """Return the server from which a script's expected replies were recorded."""
     return next((server for server in NEWER_SERVERS if server.name == path.parent.name), REDIS_7_0)
 
 
 def scripts_in(folder: Path, *, for_their_servers: bool = False) -> list[object]:
-    """Return the scripts of a folder as parameters of a test, which may be one that starts their servers."""
+    """Return a folder's scripts as pytest parameters. ``for_their_servers`` marks newer servers' scripts ``tools``."""
     return [
         pytest.param(
             path,
@@ -67,7 +67,7 @@ def scripts_in(folder: Path, *, for_their_servers: bool = False) -> list[object]
 
 
 def words_of(line: str) -> list[bytes]:
-    """Return the words of a command line; double quotes hold blanks and the escapes of redis-cli."""
+    """Return the words of a command line; a double-quoted word may contain spaces and redis-cli escapes."""
     words: list[bytes] = []
     for match in _WORD.finditer(line):
         quoted_text, plain = match.groups()
@@ -108,7 +108,7 @@ def possible(steps: list[Step], table: CommandTable) -> list[Step]:
 
 
 def are_there(command: list[bytes], table: CommandTable) -> bool:
-    """Return whether the table has a command and, for a script, the commands that it calls."""
+    """Return whether the table has a command and, for a Lua script, the commands that it calls."""
     called = [command[0], *_CALLED.findall(b" ".join(command))]
     return all(table.find(name) is not None for name in called)
 
@@ -140,7 +140,7 @@ def rewritten(text: str, conversation: Conversation, version: tuple[int, ...]) -
 
 
 def main(paths: list[str]) -> None:
-    """Rewrite scripts with what a real redis-server answers."""
+    """Rewrite scripts with the replies of a real redis-server."""
     for path in map(Path, paths):
         with Oracle(server=server_of(path.resolve())) as oracle:
             path.write_text(rewritten(path.read_text(), oracle, oracle.version))

@@ -1,7 +1,7 @@
 """Runs the scenarios of scripts/several over TCP, with the clients spread over the given nodes.
 
 Guarantees: a step is in the log before the next one begins, whatever node it was sent to.
-Leaves to the caller: nodes of its own, for each scenario begins without keys.
+Leaves to the caller: providing nodes that no other test uses, because each scenario begins with FLUSHALL.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class _Client:
         self.id = self.call(b"CLIENT", b"ID")
 
     def call(self, *command: bytes) -> int:
-        """Send a command that answers with a number, and return it."""
+        """Send a command that has an integer reply, and return the integer."""
         self.socket.sendall(encode_command([*command]))
         while not self.stream.endswith(b"\r\n"):
             self.stream += self.socket.recv(4096)
@@ -36,7 +36,7 @@ class _Client:
         return int(answer[1:])
 
     def received(self) -> list[bytes]:
-        """Return the replies that are there; nothing for the end of the connection."""
+        """Return the complete replies received so far, followed by an empty one if the connection was closed."""
         self.socket.setblocking(False)
         is_over = False
         try:
@@ -54,10 +54,10 @@ class _Client:
 
 
 class ServedClients:
-    """Clients by name."""
+    """The named clients of a scenario, each with a TCP connection to one of the nodes."""
 
     def __init__(self, nodes: Sequence[Callable[[], socket.socket]]) -> None:
-        # nodes: connect to each.
+        # Each element of `nodes` is a function that opens a connection to one node.
         self._nodes = nodes
         self._controls = [_Client(connect()) for connect in nodes]
         self._clients: dict[str, _Client] = {}
@@ -111,13 +111,13 @@ class ServedClients:
         return [(name, reply) for name, replies in found.items() for reply in replies]
 
     def _settle(self) -> None:
-        """Wait until each node's log has what was sent to it, by a write that is ordered after all earlier ones."""
+        """Wait until earlier commands are in the log, by sending each node a write that is ordered after them."""
         for control in self._controls:
             control.call(b"DEL", b"nosuch")
 
     def _client(self, name: str) -> _Client:
         if name not in self._clients:
-            # By their names, so that a scenario always has the same clients at a node.
+            # The node is chosen by the client's name, so that the assignment is the same in every run.
             client = self._clients[name] = _Client(self._nodes[ord(name[0]) % len(self._nodes)]())
             self._ids[name] = client.id
         return self._clients[name]

@@ -1,7 +1,7 @@
 """Runs server commands, such as INFO and CLIENT, against a fake node whose state a test sets.
 
-Guarantees: commands go through the table as the service does it: look-up, arity, then the row's function; errors become
-error replies. Time (``after``) passes only when a test says so.
+Guarantees: commands are dispatched as in a real node: table lookup, arity check, then the handler. Errors become error
+replies. Timers set with ``after`` fire only when a test calls ``run_timers``.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class FakeSession(Session):
 
 
 class FakeForwarder:
-    """What was passed on."""
+    """Fixed metrics of the commands forwarded to the leader."""
 
     is_linked = True
     calls_sent = 5
@@ -226,7 +226,7 @@ class FakeService:
         return Pending()
 
     def ask(self, db: int, commands: list[Args], answered: Callable[[list[Reply]], None]) -> None:
-        """Run commands of the data plane at once, on this node's keyspace."""
+        """Run data commands immediately, on this node's keyspace."""
         self.asked.append(commands)
         context = self.machine.context
         context.db = self.machine.databases[db]
@@ -255,7 +255,7 @@ class FakeService:
         pending.resolve(Status(shown(digest.total())))
 
     def catch_up(self) -> Pending:
-        """Nothing is behind."""
+        """Return a wait that is already resolved, because the fake node never lags."""
         pending = Pending()
         pending.resolve(None)
         return pending
@@ -277,7 +277,7 @@ def words_of(line: str) -> Args:
 
 
 class Caller:
-    """One connected caller and the node it talks to."""
+    """One client session and the fake node that it is connected to."""
 
     def __init__(self, node: FakeNode | None = None, address: str = "127.0.0.1:50000") -> None:
         self.node = node if node is not None else FakeNode()
@@ -298,7 +298,7 @@ class Caller:
             return ErrorReply(error)
 
     def answer(self, args: Args) -> Reply | Pending:
-        """Run one command and return its reply, waiting for it if the command blocks."""
+        """Run one command and return its reply, unwrapping a ``Pending`` that is already resolved."""
         reply = self.run(args)
         if isinstance(reply, Pending) and reply.is_resolved:
             replies: list[Reply] = []

@@ -8,14 +8,15 @@ Layout of a script::
     . 150
     a: close
 
-``a>`` sends a command, and what follows is what each client receives before the next step; ``. 150`` lets so many
-milliseconds pass. In what comes for the step behind a line ``%hide REGEX``, all that matches is written ``…``. Replies
-follow the letters of the protocol: ``"text"`` bulk, ``OK`` simple, ``(error) …``, ``5`` integer, ``[…]`` array, ``$-1``
-and ``*-1`` the two nulls; of RESP3 also ``_`` null, ``,1.5`` double, ``#t`` boolean, ``="txt:…"`` verbatim text,
-``{…}`` map, ``~[…]`` set, ``>[…]`` push. Within a command, ``{b}`` is the id of client b. In
-lines of MONITOR the time and the address are left out.
+``a>`` sends a command as client a. The ``a<`` lines after a step are all that client a receives before the next step.
+``. 150`` lets 150 milliseconds pass. ``%hide REGEX`` replaces each match with ``…`` in the next step's replies. Within
+a command, ``{b}`` is the id of client b. In MONITOR output, the time and the address are replaced by placeholders.
 
-Steps that need a command which is still to come are left out, and so are scenarios in which clients wait for keys.
+Replies are written by RESP type: ``"text"`` bulk string, ``OK`` simple string, ``(error) …``, ``5`` integer, ``[…]``
+array, and ``$-1`` and ``*-1`` for the two nulls. RESP3 adds ``_`` null, ``,1.5`` double, ``#t`` boolean, ``="txt:…"``
+verbatim string, ``{…}`` map, ``~[…]`` set and ``>[…]`` push.
+
+A step with an unimplemented command is skipped. If its scenario also has a blocking command, all of it is skipped.
 """
 
 from __future__ import annotations
@@ -64,9 +65,9 @@ class Place(Protocol):
         """Let time pass."""
 
     def received(self, count: int) -> list[tuple[str, bytes]]:
-        """Return what clients have received since the last call, by name; nothing for the end of the connection.
+        """Return what clients have received since the last call, by name. An empty reply means a closed connection.
 
-        ``count`` is how much is expected.
+        ``count`` is the number of replies expected.
         """
 
 
@@ -88,7 +89,7 @@ def _scenarios(steps: list[Step]) -> Iterator[list[Step]]:
 
 
 def _is_possible(scenario: list[Step], without: Collection[str]) -> bool:
-    """Tell whether no command is missing, or nobody waits for what it would do."""
+    """Return False if a scenario uses a command in ``without``, or both an unimplemented and a blocking command."""
     if any(name in step.line for name in without for step in scenario):
         return False
     commands = [words_of(step.line.partition("> ")[2]) for step in scenario if re.match(r"\w+> ", step.line)]

@@ -1,6 +1,6 @@
 """A cluster with shards as real processes on 127.0.0.1. Each shard is a ``ClusterProcesses`` with a cluster port.
 
-Guarantees: leaving the context leaves no process behind; every wait has a bound.
+Guarantees: leaving the context leaves no process behind; every wait has a timeout.
 Leaves to the caller: asserting.
 """
 
@@ -26,7 +26,10 @@ from tests.released.programs import TODAY, Program
 
 
 class ShardProcesses:
-    """Shards 0, 1, … of ``nodes`` members each. One shard starts unprepared; several start with equally many slots."""
+    """Shards 0, 1, … of ``nodes`` members each. Several start with equal shares of the slots.
+
+    With a single shard, sharding stays off until the test calls ``prepare``.
+    """
 
     def __init__(
         self, folder: Path, shards: int = 1, nodes: int = 1, options: Sequence[str] = (), *, program: Program = TODAY
@@ -89,7 +92,7 @@ class ShardProcesses:
         return said.getvalue()
 
     def prepare(self) -> None:
-        """Prepare the cluster for shards."""
+        """Run ``redan ctl shard prepare``, and wait until the nodes of shard 0 listen on their cluster ports."""
         level = NEWEST_LEVEL if self._program is TODAY else LEVEL_3
         for node in self[0].running():
             self[0].until(partial(node.has_said, "feature_level_reached", feature_level=level), "the level")
@@ -100,7 +103,7 @@ class ShardProcesses:
     def rebalance(self, shards: int) -> None:
         """Spread the slots over shards 0 to ``shards - 1``, and wait until all their nodes show the same map."""
         self.shard_ctl("rebalance", "--shards", str(shards))
-        # FLUSHALL and FUNCTION are refused until a shard's own copy of the plan is done.
+        # A shard refuses FLUSHALL and FUNCTION until its own copy of the rebalancing plan is marked as done.
         goal_version = self._listed(self.nodes()[0])["goal_version"]
         for node in [node for number in range(shards) for node in self[number].running()]:
             self[0].until(partial(self._is_done_at, node, goal_version), "every copy of the plan to be done")
@@ -123,17 +126,17 @@ class ShardProcesses:
         self[0].until(agree, "the same CLUSTER SLOTS on all nodes")
 
     def owner_of(self, key: str) -> int:
-        """Return the shard that the first running node names for a key."""
+        """Return the shard that owns a key, according to CLUSTER SLOTS on the first running node."""
         return self._owner_in(slots_at(self.nodes()[0]), key)
 
     def key_on(self, number: int, prefix: str = "key") -> str:
-        """Return a key of a shard, which must have slots."""
+        """Return a key name that hashes to this shard, which must own slots."""
         ranges = slots_at(self.nodes()[0])
         assert any(self._shard_at(master[1]) == number for _first, _last, master, *_ in ranges)
         return next(key for each in count() if self._owner_in(ranges, key := f"{prefix}:{each}") == number)
 
     def cluster_client(self) -> redis.RedisCluster:
-        """Return a cluster client, which starts at the plain port of the first running node."""
+        """Return a cluster client, whose startup node is the non-cluster RESP port of the first running node."""
         host, port = self.nodes()[0].addresses["resp"]
         return redis.RedisCluster(host, port, socket_timeout=TIMEOUT_S)
 
@@ -150,7 +153,7 @@ class ShardProcesses:
 
 
 def wait_for_cluster_port(node: ClusterNode) -> None:
-    """Wait until the cluster port listens, which on shard 0 needs a plan, and note its address."""
+    """Wait until the cluster port listens, and record its address. On shard 0 that requires ``prepare``."""
     deadline = time.monotonic() + TIMEOUT_S
     while "cluster" not in node.addresses:
         assert time.monotonic() < deadline, "the cluster port does not listen; is the cluster prepared?"
@@ -159,7 +162,7 @@ def wait_for_cluster_port(node: ClusterNode) -> None:
 
 
 def cluster_port_client(node: ClusterNode) -> redis.Redis:
-    """Return a plain client of a node's cluster port, which follows no redirection and repeats nothing."""
+    """Return a non-cluster client for a node's cluster port. It does not follow redirections or retry."""
     wait_for_cluster_port(node)
     return redis.Redis(
         *node.addresses["cluster"], socket_timeout=TIMEOUT_S, retry=redis.retry.Retry(redis.backoff.NoBackoff(), 0)

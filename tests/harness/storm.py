@@ -1,8 +1,8 @@
 """Random, overlapping faults of several nodes, while a majority stays healthy.
 
-Guarantees: never more nodes ail than leave a majority, and one counts as ailing until it has everything again; after
-each step the cluster acknowledges writes, or the load raises.
-Leaves to the caller: the cluster and its load (tests/harness/failovers), and its judgment.
+Guarantees: a majority of the nodes is always healthy, and a node counts as faulty until it has caught up again. After
+each step the cluster acknowledges writes, or an exception is raised.
+Leaves to the caller: starting the cluster and its load (tests/harness/failovers), and the final checks.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.harness.failovers import Fault, Trial, Undo, raft_of
 LEADER_SHARE: Final = 0.5
 """The share of faults that hit the current leader."""
 ACKNOWLEDGED: Final = 10
-"""Writes after each step."""
+"""The number of acknowledged writes to wait for after each step."""
 
 
 class Storm:

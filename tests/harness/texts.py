@@ -1,6 +1,6 @@
 """A Hypothesis strategy for text that avoids building the table of all Unicode characters.
 
-`st.text()` builds that table first, which takes each new checkout, and each process of its first run, 5 s.
+`st.text()` builds that table first, which takes 5 s in each test process of the first run in a new checkout.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import Final
 
 from hypothesis import strategies as st
 
-# ASCII as often as all others; surrogates are no characters.
+# ASCII has its own range, so that it is drawn often. Surrogates are excluded: UTF-8 cannot encode them.
 CHARACTERS: Final = (st.integers(0, 0x7F) | st.integers(0x80, 0xD7FF) | st.integers(0xE000, 0x10FFFF)).map(chr)
 
 

@@ -1,6 +1,6 @@
-"""Real nodes with TLS ports and a named user, and the certificates that clients show them.
+"""Real nodes with TLS ports and a named user, and the certificates that clients present to them.
 
-Guarantees: the default user needs no password, so that the harness can still ask the plain ports.
+Guarantees: the default user needs no password, so that the harness can still use the non-TLS ports.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Counts work instead of timing it, so that a test of cost gives the same result on a busy machine.
 
-Guarantees: the same act on the same state gives the same number. What a loop in Python does is counted at each turn,
-also inside comprehensions; a call into C counts as one, however long it takes there.
-Leaves to the caller: what C does to many elements at once (a copy, a search). ``CountedBuffer`` counts it for the
-buffer of a parser; elsewhere the elements themselves are to be counted.
+Guarantees: the same action on the same state gives the same count. Every iteration of a Python loop is counted, also in
+comprehensions; a call into C counts as one step, however long it takes.
+Leaves to the caller: counting bulk work inside C, such as a copy or a search. ``CountedBuffer`` does that for a
+parser's buffer; other tests must count the elements themselves.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Hold manifests against the strict schemas of Kubernetes; runs in build/chart-tools/venv.
+"""Validate manifests against the strict schemas of Kubernetes; runs in build/chart-tools/venv.
 
 Reads a JSON array of manifests from standard input; the arguments are versions of Kubernetes. Prints a line for every
-error, and how many pairs were looked at; exit code 1 if there is an error.
+error, and the number of validations (manifests times versions); exit code 1 if there is an error.
 """
 
 import functools
@@ -11,7 +11,7 @@ import sys
 import kubernetes_validate
 from kubernetes_validate import utils
 
-# It reads a megabyte of definitions again for every manifest.
+# Without a cache, the library reads a megabyte of definitions again for every manifest.
 utils.schema_contents = functools.cache(utils.schema_contents)
 
 

@@ -1,5 +1,6 @@
-// Holds objects of the Prometheus operator and of cert-manager against their schemas. Reads a JSON array of them from
-// standard input, prints a line for every error, and ends with exit code 1 if there is one. Must stand beside node_modules.
+// Validates objects of the Prometheus operator and of cert-manager against their schemas. Reads a JSON array of them
+// from standard input, prints a line for every error, and exits with 1 if there is one.
+// This file must be copied next to node_modules to run.
 import { readFileSync } from 'node:fs';
 import * as certificates from '@kubernetes-models/cert-manager/cert-manager.io/v1';
 import * as monitoring from '@kubernetes-models/prometheus-operator/monitoring.coreos.com/v1';
