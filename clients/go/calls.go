@@ -11,7 +11,7 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// SetOption says how a string is stored.
+// SetOption sets the expiry or the condition of a write such as Set.
 type SetOption func(*kvv1.SetRequest)
 
 // TTL sets the TTL of the key.
@@ -54,7 +54,7 @@ func (c *Client) Get(ctx context.Context, key string) ([]byte, bool, error) {
 	return response.Value, true, nil
 }
 
-// Set stores a string and returns whether it was stored: not if a condition did not hold.
+// Set stores a string and returns true, or false if a condition prevented the write.
 func (c *Client) Set(ctx context.Context, key string, value []byte, options ...SetOption) (bool, error) {
 	response, err := c.set(ctx, c.setRequest(key, value, options))
 	return response.GetApplied(), err
@@ -131,7 +131,7 @@ func (c *Client) expire(ctx context.Context, request *kvv1.ExpireRequest) (bool,
 // Forever is the TTL of a key that does not expire.
 const Forever time.Duration = -1
 
-// TTLOf returns the TTL of a key, Forever if there is none, and whether it exists.
+// TTLOf returns the TTL of a key (Forever if it does not expire), and whether the key exists.
 func (c *Client) TTLOf(ctx context.Context, key string) (time.Duration, bool, error) {
 	request := &kvv1.TtlRequest{Database: c.options.database, Key: []byte(key)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.Ttl, request)

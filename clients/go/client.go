@@ -51,8 +51,8 @@ type options struct {
 // Option configures a client.
 type Option func(*options)
 
-// WithTLS makes every connection use TLS. A nil config trusts the system's CAs. A ServerName in it is expected of all
-// nodes; without one, each node's certificate must have the host of its address.
+// WithTLS makes every connection use TLS. A nil config trusts the system's CAs. If config.ServerName is set, every
+// node's certificate must match that name; otherwise it must match the host in the node's address.
 func WithTLS(config *tls.Config) Option {
 	return func(o *options) { o.transport = credentials.NewTLS(config) }
 }
@@ -66,21 +66,23 @@ func WithPassword(password string) Option { return func(o *options) { o.password
 // WithDatabase chooses a database, 0 by default.
 func WithDatabase(number uint32) Option { return func(o *options) { o.database = number } }
 
-// WithoutRequestIDs sends writes without ids: a write with an unknown outcome is then not retried.
+// WithoutRequestIDs disables request ids. A write with an unknown outcome is then not retried.
 func WithoutRequestIDs() Option { return func(o *options) { o.requestIDs = false } }
 
-// WithTimeout limits a call, including its retries (10 seconds by default), and one attempt (3 seconds): the client
-// then tries another node. Asking for the leader gets a third of that.
+// WithTimeout sets the timeout of a whole call, including its retries (10 seconds by default), and of each attempt (3
+// seconds). When an attempt times out, the client tries another node. A leader lookup times out after a third of the
+// attempt timeout.
 func WithTimeout(call, attempt time.Duration) Option {
 	return func(o *options) { o.timeout, o.attemptTimeout = call, attempt }
 }
 
-// WithPauses limits the backoff before the first retry (20 ms by default) and before any retry (0.5 s).
+// WithPauses sets the maximum backoff before the first retry (20 ms by default), and the cap that it grows to on later
+// retries (0.5 s).
 func WithPauses(first, longest time.Duration) Option {
 	return func(o *options) { o.firstPause, o.longestPause = first, longest }
 }
 
-// Client reads and writes keys of a cluster. Goroutines may share one.
+// Client reads and writes keys of a cluster. It is safe for concurrent use.
 type Client struct {
 	options options
 	*nodes
@@ -110,7 +112,7 @@ func (n *nodes) ended(what any) {
 	delete(n.opened, what)
 }
 
-// New returns a client that knows the addresses of some nodes, host:port. Nothing is connected yet.
+// New returns a client, given the host:port addresses of one or more nodes. It connects on the first call.
 func New(addresses []string, given ...Option) (*Client, error) {
 	routes, err := newRoutes(addresses)
 	if err != nil {
@@ -146,15 +148,16 @@ func New(addresses []string, given ...Option) (*Client, error) {
 type ReadMode = kvv1.ReadMode
 
 const (
-	// Linearizable reads reflect every write that was acknowledged before they began; the default, unless nodes are set
-	// otherwise.
+	// Linearizable reads reflect every write that was acknowledged before they began. This is the default, unless the
+	// node's read_mode setting differs.
 	Linearizable ReadMode = kvv1.ReadMode_READ_MODE_LINEARIZABLE
-	// Stale reads reflect the local state of the node, which may be out of date. This needs no leader and no round
-	// trip.
+	// Stale reads reflect the local state of the node, which may be out of date. The node responds without contacting
+	// other nodes, even if there is no leader.
 	Stale ReadMode = kvv1.ReadMode_READ_MODE_STALE
 )
 
-// Reading returns the same client with another read mode. Both are closed by Close of either.
+// Reading returns a copy of the client that uses the given read mode. The two share their connections, so closing
+// either closes both.
 func (c *Client) Reading(mode ReadMode) *Client {
 	made := *c
 	made.options.readMode = mode
@@ -208,21 +211,22 @@ type Entry struct {
 	Key string
 	// Value is the string at the key, if values were asked for; nil if the key holds another type or was just removed.
 	Value []byte
-	// ValueOmitted says that the string was too long for the page; Get reads it.
+	// ValueOmitted is true if the value was left out because the response would be too large. Use Get to read it.
 	ValueOmitted bool
 }
 
-// ScanOptions say what to list.
+// ScanOptions are the options of Scan and ScanStream.
 type ScanOptions struct {
 	// Match is a Redis glob pattern, such as user:*; empty for all keys.
 	Match string
-	// WithValues asks for the strings too.
+	// WithValues also returns the values of string keys.
 	WithValues bool
-	// PageSize is about how many keys are looked at in one call; 0 for the server's choice.
+	// PageSize is roughly how many keys to examine per page, like COUNT of SCAN; 0 lets the server choose.
 	PageSize uint32
 }
 
-// Scan yields keys. A key that exists throughout the iteration is yielded at least once. An error is the last pair.
+// Scan iterates over the keys that match a pattern, like SCAN. A key that exists throughout the iteration is yielded at
+// least once. If an error occurs, it is yielded and the iteration ends.
 func (c *Client) Scan(ctx context.Context, what ScanOptions) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		request := &kvv1.ScanRequest{

@@ -84,8 +84,8 @@ type Field struct {
 	Value []byte
 }
 
-// HashScan yields the fields of a hash that match a Redis glob pattern, all with an empty one. A field that exists
-// throughout the iteration is yielded at least once. An error is the last pair.
+// HashScan yields the fields of a hash that match a Redis glob pattern; an empty pattern matches all. A field that
+// exists throughout the iteration is yielded at least once. If an error occurs, it is yielded and the iteration ends.
 func (c *Client) HashScan(ctx context.Context, key, match string) iter.Seq2[Field, error] {
 	request := &kvv1.HashScanRequest{Database: c.options.database, Key: []byte(key), Match: []byte(match)}
 	return pages(func() ([]Field, string, error) {
@@ -103,9 +103,9 @@ func (c *Client) HashScan(ctx context.Context, key, match string) iter.Seq2[Fiel
 type ListEnd = kvv1.ListEnd
 
 const (
-	// Head is where the first value is.
+	// Head is the left end of a list, as in LPUSH and LPOP.
 	Head ListEnd = kvv1.ListEnd_LIST_END_HEAD
-	// Tail is where the last value is.
+	// Tail is the right end of a list, as in RPUSH and RPOP.
 	Tail ListEnd = kvv1.ListEnd_LIST_END_TAIL
 )
 
@@ -118,7 +118,7 @@ func (c *Client) ListPush(ctx context.Context, key string, end ListEnd, values .
 	return response.GetLength(), err
 }
 
-// ListPop takes up to count values from an end of a list.
+// ListPop removes and returns up to count values from one end of a list.
 func (c *Client) ListPop(ctx context.Context, key string, end ListEnd, count uint32) ([][]byte, error) {
 	request := &kvv1.ListPopRequest{
 		Database: c.options.database, Keys: [][]byte{[]byte(key)}, End: end, Count: count, RequestId: c.newID(),
@@ -127,8 +127,9 @@ func (c *Client) ListPop(ctx context.Context, key string, end ListEnd, count uin
 	return response.GetValues(), err
 }
 
-// ListWait takes a value from the first list that has any, and waits for one if there is none. It returns the key of
-// the list and the value, which is nil if none arrived in time. It is not retried if its outcome is unknown.
+// ListWait pops a value from the first non-empty list. If all are empty, it blocks for up to wait, like BLPOP. It
+// returns the key of the list and the value, which is nil if none arrived in time. It is not retried if its outcome is
+// unknown.
 func (c *Client) ListWait(ctx context.Context, wait time.Duration, end ListEnd, keys ...string) (string, []byte, error) {
 	request := &kvv1.ListPopRequest{
 		Database: c.options.database, Keys: encoded(keys), End: end, Wait: durationpb.New(wait),
@@ -164,7 +165,7 @@ func (c *Client) ListLength(ctx context.Context, key string) (uint64, error) {
 	return response.GetLength(), err
 }
 
-// ListTrim removes all values but those between two indexes, inclusive.
+// ListTrim keeps only the values from index start to stop, inclusive, like LTRIM.
 func (c *Client) ListTrim(ctx context.Context, key string, start, stop int64) error {
 	request := &kvv1.ListTrimRequest{
 		Database: c.options.database, Key: []byte(key), Start: start, Stop: &stop, RequestId: c.newID(),
@@ -205,7 +206,7 @@ func (c *Client) SetMembers(ctx context.Context, key string) ([]string, error) {
 	return decoded(response.GetMembers()), err
 }
 
-// SetScan yields the members of a set, as HashScan does with fields.
+// SetScan yields the members of a set that match a Redis glob pattern, with the same guarantees as HashScan.
 func (c *Client) SetScan(ctx context.Context, key, match string) iter.Seq2[string, error] {
 	request := &kvv1.SetScanRequest{Database: c.options.database, Key: []byte(key), Match: []byte(match)}
 	return pages(func() ([]string, string, error) {
@@ -215,7 +216,7 @@ func (c *Client) SetScan(ctx context.Context, key, match string) iter.Seq2[strin
 	})
 }
 
-// SetPop takes up to count random members out of a set.
+// SetPop removes and returns up to count random members of a set.
 func (c *Client) SetPop(ctx context.Context, key string, count uint32) ([]string, error) {
 	request := &kvv1.SetPopRequest{Database: c.options.database, Key: []byte(key), Count: count, RequestId: c.newID()}
 	response, err := write(ctx, c, kvv1.KVServiceClient.SetPop, request)
@@ -226,11 +227,11 @@ func (c *Client) SetPop(ctx context.Context, key string, count uint32) ([]string
 type SetOperation = kvv1.SetOperation
 
 const (
-	// Union has the members of any set.
+	// Union selects the members that are in any of the sets, like SUNION.
 	Union SetOperation = kvv1.SetOperation_SET_OPERATION_UNSPECIFIED
-	// Intersection has the members that all sets have.
+	// Intersection selects the members that are in all of the sets, like SINTER.
 	Intersection SetOperation = kvv1.SetOperation_SET_OPERATION_INTERSECTION
-	// Difference has the members of the first set that no other has.
+	// Difference selects the members of the first set that are in none of the others, like SDIFF.
 	Difference SetOperation = kvv1.SetOperation_SET_OPERATION_DIFFERENCE
 )
 

@@ -48,7 +48,7 @@ func wordsOf(names string) map[string]bool {
 func isDataCommand(name []byte) bool { return dataCommands[strings.ToUpper(string(name))] }
 func onlyReads(name []byte) bool     { return readCommands[strings.ToUpper(string(name))] }
 
-// Pair is one pair of a reply that is a map.
+// Pair is one entry of a map reply.
 type Pair struct{ Key, Value any }
 
 // arguments returns the bytes of the arguments of a command.

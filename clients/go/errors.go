@@ -15,20 +15,21 @@ import (
 
 // The classes of errors, for use with errors.Is.
 var (
-	// ErrRejected: the same request fails again.
+	// ErrRejected: the request was rejected, and a retry would fail the same way.
 	ErrRejected = errors.New("rejected")
 	// ErrNotApplied: the request was not applied, and never will be.
 	ErrNotApplied = errors.New("not applied")
 	// ErrOutcomeUnknown: a write may have been applied, or may still be applied later.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
-	// ErrUnauthenticated: the password is wrong or missing. Such an error is ErrRejected too.
+	// ErrUnauthenticated: the password is wrong or missing. The error also matches ErrRejected.
 	ErrUnauthenticated = errors.New("unauthenticated")
 	// ErrCompacted: the changes that a watch asks for are no longer kept. Read the keys again, and start a new watch.
-	// Such an error is ErrRejected too.
+	// The error also matches ErrRejected.
 	ErrCompacted = errors.New("compacted")
-	// ErrLeaseLost: a lease has ended, its keys are gone, and others may hold its locks. Such an error is ErrRejected too.
+	// ErrLeaseLost: the lease has expired or was revoked. Its keys are deleted, and other clients may hold its locks.
+	// The error also matches ErrRejected.
 	ErrLeaseLost = errors.New("lease lost")
-	// ErrLockHeld: another lease held the lock for the whole wait. Such an error is ErrNotApplied too.
+	// ErrLockHeld: the wait for a lock timed out because another lease holds it. The error also matches ErrNotApplied.
 	ErrLockHeld = errors.New("lock held")
 )
 
@@ -43,9 +44,9 @@ const domain = "redan"
 var handshakeFailed = regexp.MustCompile(
 	`^connection error: desc = "(transport: authentication handshake failed|error reading server preface)`)
 
-// Error is what a call or a command failed with.
+// Error is the error of a failed call or command.
 type Error struct {
-	// Code is the canonical status code.
+	// Code is the gRPC status code.
 	Code codes.Code
 	// Reason is the reason, such as WRONG_TYPE; empty if the error is not from a node.
 	Reason string
@@ -59,7 +60,7 @@ type Error struct {
 	cause   error
 }
 
-// Error returns the text.
+// Error returns the message, prefixed with the reason or the status code.
 func (e *Error) Error() string {
 	if e.Reason == "" {
 		return fmt.Sprintf("redan: %s: %s", e.Code, e.Message)
@@ -67,12 +68,12 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("redan: %s: %s", e.Reason, e.Message)
 }
 
-// Is reports whether the error is one of the Err values above.
+// Is lets errors.Is match the error against ErrRejected, ErrNotApplied and the other error classes.
 func (e *Error) Is(target error) bool {
 	return target == e.outcome || target == byReason[e.Reason] || (target == ErrUnauthenticated && e.Code == codes.Unauthenticated)
 }
 
-// Unwrap returns the error of the context that ended the call, if one did.
+// Unwrap returns the underlying cause, if any, such as the context's error when the call was cancelled.
 func (e *Error) Unwrap() error { return e.cause }
 
 // errorOfCall converts the error of a call; an error that is not known to be harmless has an unknown outcome.

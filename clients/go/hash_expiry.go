@@ -34,7 +34,8 @@ func (c *Client) hashExpire(ctx context.Context, key string, fields []string, re
 	return response.GetApplied(), err
 }
 
-// HashTTLs returns the TTLs of fields, Forever if there is none. Fields that do not exist are left out.
+// HashTTLs returns the TTL of each field, or Forever for a field that does not expire. Fields that do not exist are
+// left out.
 func (c *Client) HashTTLs(ctx context.Context, key string, fields ...string) (map[string]time.Duration, error) {
 	request := &kvv1.HashTtlRequest{Database: c.options.database, Key: []byte(key), Fields: encoded(fields)}
 	response, err := read(ctx, c, kvv1.KVServiceClient.HashTtl, request)

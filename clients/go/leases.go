@@ -15,9 +15,10 @@ import (
 // longestWait is how long one call waits for a lock; a longer wait takes several calls.
 const longestWait = 24 * time.Hour
 
-// Lease is a TTL that keys and locks share, renewed for as long as the program runs.
+// Lease is a TTL shared by the keys and locks attached to it. The client renews it in the background until it is
+// closed.
 type Lease struct {
-	// ID is its id.
+	// ID identifies the lease in the cluster.
 	ID uint64
 
 	client *Client // with time limits that leave several attempts before the lease ends
@@ -31,9 +32,9 @@ type Lease struct {
 
 var errClosed = errors.New("redan: the lease is closed")
 
-// Lease creates a lease and renews it until it is closed. If this program ends or loses its connection, the lease
-// expires after ttl, a second to 30 days, with its keys and locks. The context is used until the lease is closed, and
-// its end closes it.
+// Lease creates a lease and renews it until it is closed. If this program exits or loses its connection, the lease
+// expires after ttl, which deletes its keys and releases its locks. The ttl must be between 1 second and 30 days.
+// Cancelling ctx closes the lease.
 func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	asked := time.Now()
 	request := &kvv1.LeaseGrantRequest{Ttl: durationpb.New(ttl), RequestId: c.newID()}
@@ -52,12 +53,13 @@ func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	return made, nil
 }
 
-// Context ends when the lease was lost, no later than the cluster lets it end, provided that this machine's clock runs
-// at the right rate; its cause is ErrLeaseLost then. It ends with the lease too. To be safe against a pause of this
-// program too, check the fencing token of a lock.
+// Context returns a context that is cancelled when the lease is closed or lost. If it is lost, the cause is
+// ErrLeaseLost. A loss is reported no later than the lease expires in the cluster, provided that this machine's clock
+// runs at the right rate. A paused program can notice it too late, so also check a lock's fencing token.
 func (l *Lease) Context() context.Context { return l.ctx }
 
-// Close ends the lease, with its keys and locks. It returns ErrLeaseLost if the lease had ended before.
+// Close revokes the lease, which deletes its keys and releases its locks. It returns ErrLeaseLost if the lease was
+// already lost.
 func (l *Lease) Close() error {
 	l.lose(errClosed)
 	<-l.over
@@ -116,8 +118,8 @@ func lostLease(err error) error {
 	}
 }
 
-// Lock takes a lock for the lease, and waits for it for as long as the context lets it. It returns the token, which is
-// greater than that of every earlier holder. The lock is held until Unlock or the end of the lease.
+// Lock acquires a lock with this lease, blocking until the lock is free or ctx is done. It returns the fencing token,
+// which is greater than that of every earlier holder. The lock is held until Unlock or the end of the lease.
 func (l *Lease) Lock(ctx context.Context, name string) (uint64, error) {
 	for {
 		token, err := l.lock(ctx, name, longestWait)
@@ -127,8 +129,7 @@ func (l *Lease) Lock(ctx context.Context, name string) (uint64, error) {
 	}
 }
 
-// TryLock does the same, and waits at most the given time. It returns ErrLockHeld if another lease held the lock for
-// the whole wait.
+// TryLock is like Lock, but blocks for at most wait. It returns ErrLockHeld if another lease still holds the lock.
 func (l *Lease) TryLock(ctx context.Context, name string, wait time.Duration) (uint64, error) {
 	return l.lock(ctx, name, wait)
 }
@@ -161,30 +162,28 @@ func (l *Lease) Unlock(ctx context.Context, name string) (bool, error) {
 	return response.GetReleased(), err
 }
 
-// Lock is a lock with a lease of its own.
+// Lock is an acquired distributed lock, held by a lease that was created for it.
 type Lock struct {
-	// Token is greater than that of every earlier holder. A resource can reject a smaller one, as
-	// Transaction.ExpectLock does.
+	// Token is the fencing token, which is greater than that of every earlier holder. Send it with writes, so that
+	// those of an earlier holder can be rejected; see Transaction.ExpectLock.
 	Token uint64
 
 	lease *Lease
 }
 
-// Context ends when the lock was lost, as that of a Lease does: another program may hold it then.
+// Context returns a context that is cancelled when the lock is released or lost; see Lease.Context.
 func (l *Lock) Context() context.Context { return l.lease.Context() }
 
-// Unlock releases the lock. It returns ErrLeaseLost if the lock was lost before.
+// Unlock releases the lock. It returns ErrLeaseLost if the lock was already lost.
 func (l *Lock) Unlock() error { return l.lease.Close() }
 
-// Lock takes a lock that only one program can hold at a time, and waits for it for as long as the context lets it. The
-// context is used until Unlock, and its end releases the lock. If this program ends or loses its connection, the lock
-// is released after ttl.
+// Lock acquires a distributed lock, blocking until the lock is free or ctx is done. Cancelling ctx afterwards releases
+// the lock. If this program ends or loses its connection, the lock is released after ttl.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.lock(ctx, ttl, func(lease *Lease) (uint64, error) { return lease.Lock(ctx, name) })
 }
 
-// TryLock does the same, and waits at most the given time. It returns ErrLockHeld if another lease held the lock for
-// the whole wait.
+// TryLock is like Lock, but blocks for at most wait. It returns ErrLockHeld if another lease still holds the lock.
 func (c *Client) TryLock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
 	return c.lock(ctx, ttl, func(lease *Lease) (uint64, error) { return lease.TryLock(ctx, name, wait) })
 }
@@ -202,8 +201,8 @@ func (c *Client) lock(ctx context.Context, ttl time.Duration, take func(*Lease) 
 	return &Lock{Token: token, lease: lease}, nil
 }
 
-// Locked runs a function while it holds a lock. The context of the function ends when the lock was lost. It returns what the
-// function returned, and ErrLeaseLost if the lock was lost meanwhile.
+// Locked acquires a lock, calls run, and releases the lock. The context passed to run is cancelled if the lock is lost.
+// It returns the error of run, joined with ErrLeaseLost if the lock was lost meanwhile.
 func (c *Client) Locked(
 	ctx context.Context, name string, ttl time.Duration, run func(ctx context.Context, token uint64) error,
 ) (err error) {
@@ -221,9 +220,10 @@ func (c *Client) Locked(
 
 // LeaseState is the state of a lease.
 type LeaseState struct {
-	// Remaining is the time left unless it is renewed; TTL is the time left after a renewal.
+	// Remaining is the time until the lease expires unless it is renewed; TTL is the full TTL, which a renewal
+	// restores.
 	Remaining, TTL time.Duration
-	// Keys are those of the client's database that are attached to it, Locks the names of the locks that it holds.
+	// Keys are the attached keys in the client's database; Locks are the names of the locks that the lease holds.
 	Keys, Locks []string
 }
 
@@ -242,7 +242,8 @@ func (c *Client) LeaseOf(ctx context.Context, id uint64) (LeaseState, error) {
 	return found, err
 }
 
-// Leases yields the ids of all leases, in the order of their creation. An error is the last pair.
+// Leases yields the ids of all leases, in the order of their creation. If an error occurs, it is yielded and the
+// iteration ends.
 func (c *Client) Leases(ctx context.Context) iter.Seq2[uint64, error] {
 	request := &kvv1.LeaseListRequest{}
 	return pages(func() ([]uint64, string, error) {
@@ -254,13 +255,13 @@ func (c *Client) Leases(ctx context.Context) iter.Seq2[uint64, error] {
 
 // LockState is the state of a lock.
 type LockState struct {
-	// LeaseID and Token are those of the holder; 0 if the lock is free.
+	// LeaseID and Token are the holder's lease id and fencing token; 0 if the lock is free.
 	LeaseID, Token uint64
-	// Waiting is how many wait for it.
+	// Waiting is the number of clients waiting for the lock.
 	Waiting uint32
 }
 
-// LockOf returns who holds a lock, and how many wait for it.
+// LockOf returns the holder of a lock and the number of waiting clients.
 func (c *Client) LockOf(ctx context.Context, name string) (LockState, error) {
 	response, err := read(ctx, c, kvv1.KVServiceClient.LockGet, &kvv1.LockGetRequest{Name: []byte(name)})
 	return LockState{response.GetLeaseId(), response.GetToken(), response.GetWaiting()}, err

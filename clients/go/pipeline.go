@@ -21,8 +21,7 @@ const (
 )
 
 // Pipeline collects commands that are sent together, which is by far the fastest way to send many. It is not atomic.
-// Its commands run in order; one that the cluster refused or lost is sent again, and may then run after those behind
-// it.
+// Its commands run in order, except that a retried command may run after the commands that follow it.
 type Pipeline struct {
 	client *Client
 	queued []queued
@@ -43,7 +42,8 @@ type Result struct {
 	Err error
 }
 
-// Bytes returns a reply that is a string, and whether there is one.
+// Bytes returns a string reply, and false if the reply is nil. It fails if the command failed or the reply has another
+// type.
 func (r Result) Bytes() ([]byte, bool, error) {
 	if r.Err != nil || r.Value == nil {
 		return nil, false, r.Err
@@ -55,7 +55,7 @@ func (r Result) Bytes() ([]byte, bool, error) {
 	return found, true, nil
 }
 
-// Int returns a reply that is an integer.
+// Int returns an integer reply. It fails if the command failed or the reply has another type.
 func (r Result) Int() (int64, error) {
 	if r.Err != nil {
 		return 0, r.Err
@@ -67,10 +67,10 @@ func (r Result) Int() (int64, error) {
 	return found, nil
 }
 
-// Pipeline returns an empty pipeline. It is used by one goroutine at a time.
+// Pipeline returns an empty pipeline, which is not safe for concurrent use.
 func (c *Client) Pipeline() *Pipeline { return &Pipeline{client: c} }
 
-// Len returns how many commands wait to be sent.
+// Len returns the number of queued commands.
 func (p *Pipeline) Len() int { return len(p.queued) }
 
 // Get reads a string.
@@ -98,7 +98,7 @@ func (p *Pipeline) Increment(key string, delta int64) *Pipeline {
 	return p.Command("INCRBY", key, delta)
 }
 
-// Command adds any command of the Redis API; arguments are those of Execute.
+// Command adds any command of the Redis API; it takes the same arguments as Execute.
 func (p *Pipeline) Command(args ...any) *Pipeline {
 	words, err := arguments(args)
 	if err == nil && len(words) == 0 {

@@ -15,10 +15,10 @@ type Keys struct {
 	one    *string
 }
 
-// Key means one key; for Watch only.
+// Key selects a single key. Only Watch accepts it.
 func Key(key string) Keys { return Keys{one: &key} }
 
-// Prefix means all keys that begin so.
+// Prefix selects all keys that start with prefix.
 func Prefix(prefix string) Keys { return Keys{prefix: prefix} }
 
 // Between selects the keys from first, inclusive, to end, exclusive, in byte order. An empty end means no upper bound.
@@ -28,32 +28,32 @@ func Between(first, end string) Keys {
 
 var errOneKey = errors.New("redan: Key is for Watch only; Get reads a key, and Delete removes it")
 
-// RangeEntry is a key of a range.
+// RangeEntry is a key returned by Range, with its type and value.
 type RangeEntry struct {
 	Key string
-	// Type is that of what the key holds, such as string or hash.
+	// Type is the key's type, such as string or hash.
 	Type string
 	// Value is the string at the key; nil if the key holds another type, or if only keys were asked for.
 	Value []byte
-	// ValueOmitted says that the string was too long for the page; Get reads it.
+	// ValueOmitted is true if the value was left out because the response would be too large. Use Get to read it.
 	ValueOmitted bool
 }
 
-// RangeOptions say how keys are listed.
+// RangeOptions are the options of Range.
 type RangeOptions struct {
 	// Limit is the maximum number of keys; 0 for all.
 	Limit int
-	// Reverse begins with the last key.
+	// Reverse returns the keys in descending order.
 	Reverse bool
-	// KeysOnly leaves out the strings.
+	// KeysOnly returns the keys without their values.
 	KeysOnly bool
 }
 
 // pageKeysMax is how many keys a page may have.
 const pageKeysMax = 10_000
 
-// Range yields keys in byte order. A key that exists throughout the iteration is yielded exactly once. An error is the
-// last pair.
+// Range yields keys in byte order. A key that exists throughout the iteration is yielded exactly once. If an error
+// occurs, it is yielded and the iteration ends.
 func (c *Client) Range(ctx context.Context, keys Keys, how RangeOptions) iter.Seq2[RangeEntry, error] {
 	return func(yield func(RangeEntry, error) bool) {
 		if keys.one != nil {
@@ -105,9 +105,9 @@ func (c *Client) DeleteRange(ctx context.Context, keys Keys, limit uint32) (uint
 	return response.GetDeleted(), err
 }
 
-// CompareAndSwap stores a string if the key has the expected value, and returns whether it did. If not, it returns the
-// string that is there instead. A nil expected value requires that the key does not exist, and a nil new value deletes
-// the key. Only expiry options apply.
+// CompareAndSwap stores a string if the key has the expected value, and returns whether it did. If not, it also returns
+// the current value. A nil expected value requires that the key does not exist, and a nil new value deletes the key.
+// The options may set the expiry; IfAbsent and IfPresent are an error.
 func (c *Client) CompareAndSwap(
 	ctx context.Context, key string, expected, value []byte, options ...SetOption,
 ) (bool, []byte, error) {

@@ -12,8 +12,9 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// ScanStream yields what Scan yields, from one stream instead of a call for each page. A broken stream resumes on any
-// node after its last response. The time limit of a call counts from such a break. An error is the last pair.
+// ScanStream is like Scan, but uses one gRPC stream instead of a call per page. If the stream breaks, it resumes where
+// it stopped, on any node. The call timeout limits only the time to resume, not the whole scan. If an error occurs, it
+// is yielded and the iteration ends.
 func (c *Client) ScanStream(ctx context.Context, what ScanOptions) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		request := &kvv1.ScanStreamRequest{
@@ -41,9 +42,9 @@ func (c *Client) ScanStream(ctx context.Context, what ScanOptions) iter.Seq2[Ent
 	}
 }
 
-// scanAt yields the keys of one stream, and moves the token of the request on. It returns nil after the last page or
-// at the limit. The stream has no expiry time: a node may be silent for long where few keys match, and the connection
-// notices a dead one.
+// scanAt yields the keys of one stream, and moves the token of the request on. It returns nil after the last page or at
+// the limit. The stream has no deadline: a node may be silent for long where few keys match, and the connection notices
+// a dead one.
 func (c *Client) scanAt(
 	ctx context.Context, address string, request *kvv1.ScanStreamRequest, yield func(Entry, error) bool,
 ) *Error {

@@ -19,28 +19,29 @@ type Scored struct {
 type ScoreCondition = kvv1.ScoreCondition
 
 const (
-	// ScoreAlways sets it in any case.
+	// ScoreAlways sets the score unconditionally.
 	ScoreAlways ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_UNSPECIFIED
-	// ScoreIfAbsent sets it only if the member does not exist.
+	// ScoreIfAbsent only adds new members, like ZADD NX.
 	ScoreIfAbsent ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_ABSENT
-	// ScoreIfPresent sets it only if the member exists.
+	// ScoreIfPresent only updates existing members, like ZADD XX.
 	ScoreIfPresent ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_PRESENT
-	// ScoreIfGreater sets it only if the member does not exist, or has a lower one.
+	// ScoreIfGreater adds new members, and updates a score only if the new one is greater, like ZADD GT.
 	ScoreIfGreater ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_GREATER
-	// ScoreIfLess sets it only if the member does not exist, or has a higher one.
+	// ScoreIfLess adds new members, and updates a score only if the new one is less, like ZADD LT.
 	ScoreIfLess ScoreCondition = kvv1.ScoreCondition_SCORE_CONDITION_IF_LESS
 )
 
-// Range selects members: all with its zero value, or those in one of three kinds of range.
+// Range selects members of a sorted set by rank, by score or lexicographically (Text). Set at most one of the three;
+// the zero value selects all members.
 type Range struct {
 	Rank  *kvv1.RankRange
 	Score *kvv1.ScoreRange
 	Text  *kvv1.TextRange
-	// Reverse begins with the highest; for SortedSetRange only, as are the following.
+	// Reverse returns the highest scores first. Only SortedSetRange uses Reverse, Limit and Offset.
 	Reverse bool
 	// Limit is the maximum number of members; 0 for all. Not allowed with Rank.
 	Limit uint32
-	// Offset is the number of members to skip; not with Rank.
+	// Offset is the number of members to skip. Not allowed with Rank.
 	Offset uint64
 }
 
@@ -70,7 +71,8 @@ func (c *Client) SortedSetRemove(ctx context.Context, key string, members ...str
 	return c.sortedSetRemove(ctx, &kvv1.SortedSetRemoveRequest{Key: []byte(key), Members: encoded(members)})
 }
 
-// SortedSetRemoveRange removes the members in a range, which must name one, and returns how many were removed.
+// SortedSetRemoveRange removes the members in a range and returns how many were removed. One of Rank, Score and Text
+// must be set.
 func (c *Client) SortedSetRemoveRange(ctx context.Context, key string, which Range) (uint64, error) {
 	request := &kvv1.SortedSetRemoveRequest{Key: []byte(key)}
 	switch {
@@ -111,7 +113,7 @@ func (c *Client) SortedSetRank(ctx context.Context, key, member string, reverse 
 	return response.GetRank(), err == nil && response.Rank != nil, err
 }
 
-// SortedSetRange returns members in order.
+// SortedSetRange returns the selected members with their scores, ordered by score.
 func (c *Client) SortedSetRange(ctx context.Context, key string, which Range) ([]Scored, error) {
 	request := &kvv1.SortedSetRangeRequest{
 		Database: c.options.database, Key: []byte(key), Reverse: which.Reverse, Limit: which.Limit, Offset: which.Offset,
@@ -128,7 +130,8 @@ func (c *Client) SortedSetRange(ctx context.Context, key string, which Range) ([
 	return scored(response.GetEntries()), err
 }
 
-// SortedSetCount returns how many members there are, or how many in a range by score or text.
+// SortedSetCount returns the number of members in a score range or lexicographic range, or of all members if neither is
+// set. It ignores Rank.
 func (c *Client) SortedSetCount(ctx context.Context, key string, which Range) (uint64, error) {
 	request := &kvv1.SortedSetCountRequest{Database: c.options.database, Key: []byte(key)}
 	switch {
@@ -141,7 +144,7 @@ func (c *Client) SortedSetCount(ctx context.Context, key string, which Range) (u
 	return response.GetCount(), err
 }
 
-// SortedSetPop takes up to count members with the lowest scores, or the highest.
+// SortedSetPop removes and returns up to count members with the lowest scores, or the highest if highest is true.
 func (c *Client) SortedSetPop(ctx context.Context, key string, highest bool, count uint32) ([]Scored, error) {
 	request := &kvv1.SortedSetPopRequest{
 		Database: c.options.database, Keys: [][]byte{[]byte(key)}, Highest: highest, Count: count, RequestId: c.newID(),
@@ -150,8 +153,8 @@ func (c *Client) SortedSetPop(ctx context.Context, key string, highest bool, cou
 	return scored(response.GetEntries()), err
 }
 
-// SortedSetWait takes a member from the first sorted set that has any, and waits as ListWait does. Without a member the
-// key is empty and the last result false.
+// SortedSetWait pops the member with the lowest or highest score from the first non-empty sorted set. If all are empty,
+// it blocks as ListWait does. It returns the key, the member and true, or false if the wait timed out.
 func (c *Client) SortedSetWait(ctx context.Context, wait time.Duration, highest bool, keys ...string) (string, Scored, bool, error) {
 	request := &kvv1.SortedSetPopRequest{
 		Database: c.options.database, Keys: encoded(keys), Highest: highest, Wait: durationpb.New(wait),

@@ -7,28 +7,29 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// Comparison says how the string at a key must compare with another one.
+// Comparison is the operator of a transaction's condition.
 type Comparison = kvv1.CompareResult
 
 const (
-	// Equal says that both are the same.
+	// Equal holds if the key's value or version equals the given one.
 	Equal Comparison = kvv1.CompareResult_COMPARE_RESULT_UNSPECIFIED
-	// NotEqual says that the string at the key is different or missing.
+	// NotEqual holds if the key's value or version differs from the given one, or if there is no string to compare.
 	NotEqual Comparison = kvv1.CompareResult_COMPARE_RESULT_NOT_EQUAL
-	// Greater says that the string at the key comes later in byte order.
+	// Greater holds if the key's value sorts after the given one in byte order.
 	Greater Comparison = kvv1.CompareResult_COMPARE_RESULT_GREATER
-	// Less says that the string at the key comes earlier in byte order.
+	// Less holds if the key's value sorts before the given one in byte order.
 	Less Comparison = kvv1.CompareResult_COMPARE_RESULT_LESS
 )
 
-// Transaction has conditions on keys, and the commands to run if they hold or fail. They run atomically.
+// Transaction atomically checks conditions on keys, then runs the Success commands if all hold, and the Failure
+// commands otherwise.
 type Transaction struct {
 	client  *Client
 	request *kvv1.TxnRequest
 	err     error
 }
 
-// Transaction returns an empty transaction. It is used by one goroutine at a time.
+// Transaction returns an empty transaction, which is not safe for concurrent use.
 func (c *Client) Transaction() *Transaction {
 	return &Transaction{client: c, request: &kvv1.TxnRequest{Database: c.options.database}}
 }
@@ -38,28 +39,27 @@ func (t *Transaction) expect(what *kvv1.Compare) *Transaction {
 	return t
 }
 
-// ExpectValue expects that the string at a key compares with this one in the given way.
+// ExpectValue adds a condition that compares the string at a key with value.
 func (t *Transaction) ExpectValue(key string, comparison Comparison, value []byte) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Value{Value: value}, Result: comparison})
 }
 
-// ExpectExists expects that a key exists, of any type, or that it does not.
+// ExpectExists adds the condition that a key of any type exists or, if exists is false, that it does not.
 func (t *Transaction) ExpectExists(key string, exists bool) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Exists{Exists: exists}})
 }
 
-// ExpectVersion expects that a key has not changed since this version was read (Equal), or that it has another version
-// (NotEqual).
+// ExpectVersion adds the condition that a key still has the given version (Equal), or has a different one (NotEqual).
 func (t *Transaction) ExpectVersion(key string, comparison Comparison, version uint64) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Version{Version: version}, Result: comparison})
 }
 
-// ExpectLock expects that a lock is still held with this fencing token.
+// ExpectLock adds the condition that a lock is still held with this fencing token.
 func (t *Transaction) ExpectLock(name string, token uint64) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(name), Target: &kvv1.Compare_LockToken{LockToken: token}})
 }
 
-// Success adds a command to run if all conditions hold; arguments are those of Client.Execute.
+// Success adds a command to run if all conditions hold; it takes the same arguments as Client.Execute.
 func (t *Transaction) Success(args ...any) *Transaction {
 	return t.add(&t.request.Success, args)
 }

@@ -6,16 +6,16 @@ import (
 	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
-// Versioned is a key of any type at one moment.
+// Versioned is a key's version, type and content, read atomically.
 type Versioned struct {
-	// Version is 0 if the key does not exist. Transaction.ExpectVersion compares it.
+	// Version is the key's version, for Transaction.ExpectVersion; 0 if the key does not exist.
 	Version uint64
 	// Type is string, hash, list, set, zset, stream, or none.
 	Type string
-	// Value is the string; nil for the other types.
+	// Value is the value of a string key; nil for other types.
 	Value []byte
-	// Collection is all that a key of another type holds, as Execute returns it for HGETALL, LRANGE and similar
-	// commands.
+	// Collection is the whole content of a key that is not a string, as Execute returns it for HGETALL, LRANGE and
+	// similar commands.
 	Collection any
 }
 

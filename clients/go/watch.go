@@ -19,36 +19,37 @@ type ChangeKind = kvv1.ChangeKind
 const (
 	// Stored: the key was created or changed.
 	Stored ChangeKind = kvv1.ChangeKind_CHANGE_KIND_STORED
-	// Removed: the key is gone.
+	// Removed: the key was deleted.
 	Removed ChangeKind = kvv1.ChangeKind_CHANGE_KIND_REMOVED
-	// Flushed: all keys of the database are gone.
+	// Flushed: all keys of the database were deleted (FLUSHDB, FLUSHALL).
 	Flushed ChangeKind = kvv1.ChangeKind_CHANGE_KIND_FLUSHED
-	// Swapped: the database has the keys of another one, which have to be read again.
+	// Swapped: the database was swapped with another one (SWAPDB), so read its keys again.
 	Swapped ChangeKind = kvv1.ChangeKind_CHANGE_KIND_SWAPPED
 )
 
-// Position is a place in the history of all changes, the same on every node.
+// Position is a position in the history of changes, valid on every node.
 type Position struct {
-	// Index is that of an entry of the log.
+	// Index is the index of an entry in the replicated log.
 	Index uint64
-	// Place is the number of earlier changes in this entry.
+	// Place is the offset of the change within that log entry, counted from 0.
 	Place uint32
 }
 
 // Change is one change of a key.
 type Change struct {
 	Kind ChangeKind
-	// Event is what was done, by the names of Redis's keyspace events, such as set, hset, del or expired.
+	// Event is the name of the equivalent Redis keyspace event, such as set, hset, del or expired.
 	Event string
-	// Key is empty if all keys changed.
+	// Key is the changed key; empty for Flushed and Swapped.
 	Key string
-	// Type is that of what the key holds now, such as string; empty if it is gone.
+	// Type is the key's new type, such as string; empty if the key was deleted.
 	Type string
-	// Value is the string that the key holds now; nil for other types, and for more than 1 MiB, which Get reads.
+	// Value is the new value of a string key. It is nil for other types, and for values over 1 MiB: read those with
+	// Get.
 	Value []byte
-	// PreviousType is the type of what it held before, if asked for; empty if there was no key.
+	// PreviousType is the key's previous type, if WithPrevious is set; empty if the key did not exist.
 	PreviousType string
-	// PreviousValue is the string that it held before, if asked for; nil as Value is.
+	// PreviousValue is the key's previous value, if WithPrevious is set; nil in the same cases as Value.
 	PreviousValue []byte
 	Position      Position
 }
@@ -57,8 +58,7 @@ type Change struct {
 type WatchOptions struct {
 	// WithPrevious adds the previous values.
 	WithPrevious bool
-	// From is where to begin, such as the Position of another watch; with its zero value the changes from now on are
-	// reported.
+	// From is the position to start from, such as the Position of an earlier watch. The zero value starts now.
 	From Position
 }
 
@@ -80,8 +80,8 @@ type Watch struct {
 	owners    []string        // the nodes of the shard that owns the keys, which a node of another shard has named
 }
 
-// Watch begins to watch keys. To keep a copy, read the keys after it returns and apply the changes. The context is used
-// until the watch is closed, and its end closes it.
+// Watch subscribes to changes of keys. To keep a local copy of the keys, read them after Watch returns, then apply the
+// changes. Cancelling ctx closes the watch.
 func (c *Client) Watch(ctx context.Context, keys Keys, what WatchOptions) (*Watch, error) {
 	request := &kvv1.WatchRequest{Database: c.options.database, WithPrevious: what.WithPrevious}
 	switch {
@@ -109,7 +109,7 @@ func (c *Client) Watch(ctx context.Context, keys Keys, what WatchOptions) (*Watc
 // Close ends the watch; a loop over it ends too.
 func (w *Watch) Close() { w.end() }
 
-// Position is the position after the last reported change. Another watch can resume there, also in another process.
+// Position is the position after the last reported change. Another watch can resume from it, even in another process.
 func (w *Watch) Position() Position {
 	if len(w.changes) > 0 {
 		return Position{w.changes[0].GetIndex(), w.changes[0].GetPlace()}
@@ -117,9 +117,9 @@ func (w *Watch) Position() Position {
 	return Position{w.request.GetStart().GetIndex(), w.request.GetStart().GetPlace()}
 }
 
-// Changes yields changes as they happen, until the watch is closed. An error is the last pair: that of the context if
-// it has ended, or ErrCompacted if the next change is no longer kept. After any other one, a new loop resumes where
-// this one stopped.
+// Changes yields changes as they happen, until the watch is closed. If an error occurs, it is yielded and the iteration
+// ends. It is the context's error if the context is done, or ErrCompacted if the next change is no longer in the
+// history. After any other error, call Changes again to resume from the same position.
 func (w *Watch) Changes() iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		for {

@@ -53,7 +53,9 @@ export interface ClientOptions extends Partial<Limits> {
   tls?: TlsOptions | boolean | undefined;
   /** Number of the database, 0 by default. */
   database?: number;
-  /** Whether writes get ids, true by default; without them, a write with an unknown outcome is not retried. */
+  /**
+   * Whether writes carry request ids, true by default; without them, a write with an unknown outcome is not retried.
+   */
   requestIds?: boolean;
 }
 
@@ -70,16 +72,17 @@ export interface SetOptions {
 
 /**
  * The consistency of a read. `linearizable`: it reflects every write that was acknowledged before. `stale`: it reflects
- * the local state of the node, which may be out of date, but needs no leader and no round trip.
+ * the local state of the node, which may be out of date; the node responds without contacting other nodes, even if
+ * there is no leader.
  */
 export type ReadMode = 'linearizable' | 'stale';
 
-/** How calls are made. */
+/** Options for the calls of a client; pass them to `client.with`. */
 export interface CallOptions {
   readMode?: ReadMode;
-  /** Ends calls. Their writes may still be applied. */
+  /** Cancels calls when it is aborted. A cancelled write may still be applied. */
   signal?: AbortSignal;
-  /** For a call, including its retries, in ms. */
+  /** The timeout of a whole call, including its retries, in ms. */
   timeout?: number;
 }
 
@@ -87,28 +90,30 @@ export interface Entry {
   key: Buffer;
   /** The string, if values were asked for; null if the key holds another type or has just been removed. */
   value: Buffer | null;
-  /** Whether the string was too long for the page; `get` reads it. */
+  /** Whether the value was left out because the response would be too large. Use `get` to read it. */
   valueOmitted: boolean;
 }
 
-/** A key of any type at one moment. */
+/** A key's version, type and content, read atomically. */
 export interface Versioned {
-  /** 0 if the key does not exist. `transaction().expectVersion` compares it. */
+  /** The key's version, for `transaction().expectVersion`; 0 if the key does not exist. */
   version: bigint;
   /** `string`, `hash`, `list`, `set`, `zset`, `stream`, or `none`. */
   type: string;
-  /** The string; null for the other types. */
+  /** The value of a string key; null for other types. */
   value: Buffer | null;
-  /** All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and similar commands. */
+  /**
+   * The whole content of a key that is not a string, as `execute` returns it for HGETALL, LRANGE and similar commands.
+   */
   collection: Reply;
 }
 
 export interface RangeOptions {
   /** The maximum number of keys; all by default. */
   limit?: number;
-  /** Whether to begin with the last key. */
+  /** Whether to return the keys in descending order. */
   reverse?: boolean;
-  /** Whether to leave out the strings at the keys. */
+  /** Whether to return the keys without their values. */
   keysOnly?: boolean;
   /** The maximum number of keys per page, up to 10,000. */
   pageSize?: number;
@@ -118,16 +123,16 @@ export interface RangeEntry {
   key: Buffer;
   /** The string; null if the key holds another type, or if only keys were asked for. */
   value: Buffer | null;
-  /** Type of what it holds, such as `string` or `hash`. */
+  /** The key's type, such as `string` or `hash`. */
   type: string;
-  /** Whether the string was too long for the page; `get` reads it. */
+  /** Whether the value was left out because the response would be too large. Use `get` to read it. */
   valueOmitted: boolean;
 }
 
 /** The result of compareAndSwap. */
 export interface Swap {
   swapped: boolean;
-  /** The string that is there instead of the expected one; null if there is none, or if `swapped` is true. */
+  /** The key's current value if the swap failed; null if there is none, or if `swapped` is true. */
   current: Buffer | null;
 }
 
@@ -136,11 +141,11 @@ export interface LeaseInfo {
   remaining: number;
   ttl: number;
   keys: { database: number; key: Buffer }[];
-  /** Names of the locks that are held by it. */
+  /** The names of the locks that the lease holds. */
   locks: Buffer[];
 }
 
-/** The state of a lock: 0 if the lock is free. */
+/** The holder's lease id and fencing token, both 0 if the lock is free, and the number of waiting clients. */
 export interface LockInfo {
   leaseId: bigint;
   token: bigint;
@@ -161,7 +166,7 @@ export class Client extends Collections {
   readonly #scope: Scope;
   readonly #how: Pick<Call, 'limits' | 'signal'> = {};
 
-  /** Take the addresses of some nodes, host:port; nothing is connected yet. */
+  /** Create a client, given the host:port addresses of one or more nodes. It connects on the first call. */
   constructor(addresses: string | readonly string[], options?: ClientOptions);
   /** @internal */
   constructor(other: Client, how: CallOptions);
@@ -192,8 +197,10 @@ export class Client extends Collections {
     return this.close();
   }
 
-  /** Return this client with other options for its calls: `client.with({ readMode: 'stale' }).get('key')`. The connections
-   * are the same, and closed together. */
+  /**
+   * Return a copy of this client with other call options: `client.with({ readMode: 'stale' }).get('key')`. The two
+   * share their connections, so closing either closes both.
+   */
   with(options: CallOptions): Client {
     return new Client(this, options);
   }
@@ -251,8 +258,8 @@ export class Client extends Collections {
   }
 
   /**
-   * Store a string atomically if the key has the expected value. With `expected` null the key must not exist; with
-   * `value` null it is removed.
+   * Store a string atomically if the key has the expected value. If `expected` is null, the key must not exist. If
+   * `value` is null, the key is deleted.
    */
   async compareAndSwap(
     key: Text,
@@ -371,8 +378,8 @@ export class Client extends Collections {
   }
 
   /**
-   * Yield what `scan` yields, from one stream instead of a call for each page. A broken stream resumes on any node
-   * after its last response.
+   * Like `scan`, but use one gRPC stream instead of a call per page. If the stream breaks, it resumes where it stopped,
+   * on any node.
    */
   async *scanStream(match: Text = '', options: { withValues?: boolean; pageSize?: number } = {}): AsyncGenerator<Entry> {
     const { withValues = false, pageSize = 0 } = options;
@@ -410,7 +417,8 @@ export class Client extends Collections {
 
   /**
    * Remove the keys with a prefix, or from `start` up to `end`, exclusive, atomically; return how many were removed.
-   * `limit` removes only that many, from the start. Without it, a range may have up to 100,000 keys.
+   * With `limit`, only the first `limit` keys are removed. Without it, the call fails if the range has more than
+   * 100,000 keys.
    */
   async deleteRange(options: Keys & { limit?: number }): Promise<number> {
     const { limit = 0, ...keys } = options;
@@ -443,17 +451,18 @@ export class Client extends Collections {
   }
 
   /**
-   * Return an iterator of the changes of a key, of all with a prefix, or of those from `start` up to `end`, exclusive:
-   * from now on, or from a `position` on. If its node fails, it resumes on another one, without missing or repeating a
-   * change. It throws CompactedError for changes that no node has retained.
+   * Return an iterator over changes to one key, to keys with a prefix, or to keys from `start` to `end`, exclusive. The
+   * watch starts now, or at `position` if one is given. If its node fails, it resumes on another one, without missing
+   * or repeating a change. It throws CompactedError for changes that no node has retained.
    */
   watch(options: ({ key: Text } | Keys) & WatchOptions): Watch {
     return new Watch(this.#connections, this.#scope.database, { ...this.#how, ...options });
   }
 
   /**
-   * Make a lease: a TTL for keys and locks, renewed until it is closed (`await using`). If this program ends or loses
-   * its connection, its keys and locks expire after `ttl` ms (a second to 30 days).
+   * Create a lease: a TTL shared by keys and locks, which the client renews until it is closed (`await using`). If this
+   * program ends or loses its connection, its keys and locks expire after `ttl` ms. `ttl` must be between 1 second and
+   * 30 days.
    */
   lease(ttl: number): Promise<Lease> {
     return Lease.grant(this.#connections, ttl, this.newId());
@@ -479,10 +488,10 @@ export class Client extends Collections {
   }
 
   /**
-   * Take a lock, which only one program can hold at a time, until it is released (`await using`). It waits
-   * indefinitely, or at most `wait` ms: then it throws LockHeldError. If this program ends or loses its connection, the
-   * lock is released after `ttl` ms. Its fencing token is greater than that of every earlier holder, so a resource can
-   * reject a smaller one, as `transaction().expectLock` does.
+   * Acquire a distributed lock, and hold it until it is released (`await using`). The call waits until the lock is
+   * free; if `wait` is given, it throws LockHeldError after that many ms. If this program ends or loses its connection,
+   * the lock is released after `ttl` ms. Its fencing token is greater than that of every earlier holder, so writes of
+   * an earlier holder can be rejected; see `transaction().expectLock`.
    */
   lock(name: Text, options: LockOptions = {}): Promise<Lock> {
     return Lock.acquire(this.#connections, encoded(name), { ...this.#how, ...options }, this.newId());
@@ -502,7 +511,7 @@ export class Client extends Collections {
     return result;
   }
 
-  /** Return who holds a lock, and how many wait for it. */
+  /** Return the holder of a lock and the number of waiting clients. */
   async getLock(name: Text): Promise<LockInfo> {
     const request = { ...this.#scope, name: encoded(name) };
     const found = await this.read<LockGetResponse__Output>((kv, ...rest) => kv.lockGet(request, ...rest));

@@ -52,8 +52,8 @@ export type SetOperation = 'union' | 'intersection' | 'difference';
 export type ScoreCondition = 'always' | 'ifAbsent' | 'ifPresent' | 'ifGreater' | 'ifLess';
 export type Scored = { member: Buffer; score: number };
 /**
- * Which members of a sorted set: by rank from 0, by score, or lexicographically if all have the same score. A bound
- * that is left out is none.
+ * Selects members of a sorted set: by rank (counted from 0), by score, or lexicographically if all have the same score.
+ * Omit a bound to leave that side unbounded.
  */
 export type Range =
   | { rank: { start?: number; stop?: number } }
@@ -162,8 +162,9 @@ export abstract class Collections {
   }
 
   /**
-   * Set fields atomically, with a TTL in ms, an expiry time, or their current one ('keep'); return whether they were
-   * set. A condition applies to all the fields.
+   * Set fields and their expiry atomically; return whether they were set. `when` is a TTL in ms, an expiry time, or
+   * 'keep' to keep the current expiry times. With the condition 'ifAbsent' none of the fields may exist, and with
+   * 'ifPresent' all must.
    */
   async hashSetWithExpiry(
     key: Text,
@@ -182,7 +183,10 @@ export abstract class Collections {
     return (await this.write(call)).applied;
   }
 
-  /** Return the values of fields, and atomically set their TTL in ms, their expiry time, or NEVER. */
+  /**
+   * Return the values of fields, and atomically set their TTL in ms or their expiry time. NEVER removes their expiry
+   * times.
+   */
   async hashGetAndExpire(key: Text, when: number | Date, ...fields: Text[]): Promise<(Buffer | null)[]> {
     const expiry = when === Infinity ? { persist: true } : deadline(when);
     const request = { ...expiry, ...this.of(key), fields: fields.map(encoded), requestId: this.newId() };
@@ -197,7 +201,7 @@ export abstract class Collections {
     return (await this.write(call)).lookups.map((lookup) => lookup.value ?? null);
   }
 
-  /** Yield fields with their values, as scan does with keys. */
+  /** Yield the fields that match a Redis glob pattern, with their values, like HSCAN. */
   async *hashScan(key: Text, match: Text = ''): AsyncGenerator<[Buffer, Buffer]> {
     let pageToken = '';
     do {
@@ -225,8 +229,9 @@ export abstract class Collections {
   }
 
   /**
-   * Take up to `count` values from the first list that has any; return its key and the values, or null. With `wait` it
-   * waits up to that many ms for one. Such a call is not retried if its outcome is unknown.
+   * Pop up to `count` values from the first non-empty list; return its key and the values, or null. If all lists are
+   * empty and `wait` is given, block for up to `wait` ms, like BLPOP. A blocking call is not retried if its outcome is
+   * unknown.
    */
   async listPop(
     keys: Text | readonly Text[],
@@ -240,7 +245,7 @@ export abstract class Collections {
 
   /**
    * Move a value from one list to another, by default from the head to the tail; return it, or null if there is none.
-   * It waits as listPop does.
+   * With `wait`, block as listPop does.
    */
   async listMove(
     source: Text,
@@ -272,7 +277,7 @@ export abstract class Collections {
     return Number(response.length);
   }
 
-  /** Remove all values but those between two indexes, inclusive. */
+  /** Keep only the values from index start to stop, inclusive, like LTRIM. */
   async listTrim(key: Text, start: number, stop: number): Promise<void> {
     const request = { ...this.of(key), start, stop, requestId: this.newId() };
     await this.write<ListTrimResponse__Output>((kv, ...rest) => kv.listTrim(request, ...rest));
@@ -303,7 +308,7 @@ export abstract class Collections {
     return (await this.read<SetMembersResponse__Output>((kv, ...rest) => kv.setMembers(request, ...rest))).members;
   }
 
-  /** Yield the members of a set, as scan does with keys. */
+  /** Yield the members of a set that match a Redis glob pattern, like SSCAN. */
   async *setScan(key: Text, match: Text = ''): AsyncGenerator<Buffer> {
     let pageToken = '';
     do {
@@ -314,7 +319,7 @@ export abstract class Collections {
     } while (pageToken !== '');
   }
 
-  /** Take up to `count` random members out of a set and return them. */
+  /** Remove and return up to `count` random members of a set. */
   async setPop(key: Text, count = 1): Promise<Buffer[]> {
     const request = { ...this.of(key), count, requestId: this.newId() };
     return (await this.write<SetPopResponse__Output>((kv, ...rest) => kv.setPop(request, ...rest))).members;
@@ -326,7 +331,7 @@ export abstract class Collections {
     return (await this.read<SetCombineResponse__Output>((kv, ...rest) => kv.setCombine(request, ...rest))).members;
   }
 
-  /** Store at a key what setCombine returns; return its number of members. */
+  /** Store the union, intersection or difference of sets at `destination`; return its number of members. */
   async setStore(destination: Text, operation: SetOperation, ...keys: Text[]): Promise<number> {
     const { database, key } = this.of(destination);
     const request = {
@@ -385,7 +390,7 @@ export abstract class Collections {
     return rank === undefined ? null : Number(rank);
   }
 
-  /** Return members with their scores in order: all, or those in a range. */
+  /** Return all members, or those in a range, with their scores and ordered by score. */
   async sortedSetRange(
     key: Text,
     options: { within?: Range; reverse?: boolean; limit?: number; offset?: number } = {},
@@ -396,14 +401,17 @@ export abstract class Collections {
     return (await this.read(call)).entries.map(scored);
   }
 
-  /** Return how many members there are, or how many in a range by score or text. */
+  /** Return the number of members of a sorted set, or of those in a score range or lexicographic range. */
   async sortedSetCount(key: Text, within?: Exclude<Range, { rank: unknown }>): Promise<number> {
     const request = { ...this.of(key), ...rangeOf(within) };
     const call: Unary<SortedSetCountResponse__Output> = (kv, ...rest) => kv.sortedSetCount(request, ...rest);
     return Number((await this.read(call)).count);
   }
 
-  /** Take up to `count` members with the lowest scores, or the highest, and wait, as listPop does. */
+  /**
+   * Pop up to `count` members with the lowest or highest scores from the first non-empty sorted set; return its key and
+   * the members, or null. With `wait`, block as listPop does.
+   */
   async sortedSetPop(
     keys: Text | readonly Text[],
     options: { highest?: boolean; count?: number; wait?: number } = {},

@@ -14,7 +14,7 @@ const NEVER_SENT = /^No connection established|Waiting for LB pick$/;
 
 /** Base of all errors of the client. */
 export class RedanError extends Error {
-  /** Name of the canonical status code, such as ABORTED. */
+  /** Name of the gRPC status code, such as ABORTED. */
   readonly code: string;
   /** The reason, such as WRONG_TYPE; empty if the error is not from a node. */
   readonly reason: string;
@@ -39,13 +39,13 @@ export class AuthenticationError extends RequestError {}
 /** The changes that a watch asks for are no longer retained: read the keys again, and start a new watch. */
 export class CompactedError extends RequestError {}
 
-/** A lease has ended: its keys are gone, and others may hold its locks. */
+/** The lease has expired or was revoked: its keys are deleted, and other clients may hold its locks. */
 export class LeaseLostError extends RequestError {}
 
 /** The request was not applied, and never will be. */
 export class NotAppliedError extends RedanError {}
 
-/** Another lease held the lock for the whole wait. */
+/** The wait for a lock timed out because another lease holds it. */
 export class LockHeldError extends NotAppliedError {}
 
 /** A write may have been applied, or may still be applied later. */

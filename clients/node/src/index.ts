@@ -1,4 +1,4 @@
-// The Node client of Redan. It asks the leader, which it finds by itself, and repeats what is safe.
+// The Redan client for Node.js. It finds the leader, and retries when it is safe.
 
 export {
   type CallOptions,

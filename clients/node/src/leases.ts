@@ -20,19 +20,19 @@ import { duration, milliseconds, newId } from './values.js';
 const LONGEST_WAIT = 86_400_000;
 
 export interface LockOptions {
-  /** How long the lock outlives a program that has died, in ms; 10,000 by default. */
+  /** How long the lock stays held after this program exits or loses its connection, in ms; 10,000 by default. */
   ttl?: number;
-  /** How long to wait for it, in ms; indefinitely by default. */
+  /** How long to wait for the lock, in ms; indefinitely by default. */
   wait?: number;
-  /** Ends the wait. */
+  /** Cancels the wait for the lock when it is aborted. */
   signal?: AbortSignal;
-  /** The lease that is to hold it; by default a lease of its own, with `ttl`. */
+  /** An existing lease to hold the lock with. By default, a new lease is created with `ttl`. */
   lease?: Lease;
 }
 
-/** A TTL that keys and locks share, renewed until it is closed; created by `client.lease`. */
+/** A TTL shared by keys and locks, renewed in the background until it is closed; created by `client.lease`. */
 export class Lease implements AsyncDisposable {
-  /** Its id, for `set` and other writes. */
+  /** The lease id, to pass as `leaseId` to `set` and other writes. */
   readonly id: bigint;
   /** Its TTL in ms, counted from the last renewal. */
   readonly ttl: number;
@@ -68,18 +68,18 @@ export class Lease implements AsyncDisposable {
     void this.#keepAlive();
   }
 
-  /** Aborted when the lease has ended, or may have, before it was closed; its reason is a LeaseLostError. */
+  /** Aborted with a LeaseLostError when the lease is lost: it has expired, or may have, before being closed. */
   get signal(): AbortSignal {
     return this.#lost.signal;
   }
 
-  /** Whether it has ended, or may have, before it was closed. */
+  /** Whether the lease is lost: it has expired, or may have, before being closed. */
   get isLost(): boolean {
     if (!this.#over.signal.aborted && performance.now() >= this.#ends) this.#lose();
     return this.#lost.signal.aborted;
   }
 
-  /** End the lease, with its keys and locks; throw LeaseLostError if it had ended before. */
+  /** Revoke the lease, deleting its keys and releasing its locks; throw LeaseLostError if it was already lost. */
   async close(): Promise<void> {
     const wasLost = this.isLost;
     const wasOver = this.#over.signal.aborted;
@@ -182,7 +182,7 @@ export class Lock implements AsyncDisposable {
     this.#isShared = isShared;
   }
 
-  /** Aborted when the lock is lost, because its lease has ended, or may have; its reason is a LeaseLostError. */
+  /** Aborted with a LeaseLostError when the lock is lost, because its lease has expired or may have. */
   get signal(): AbortSignal {
     return this.lease.signal;
   }
@@ -192,7 +192,7 @@ export class Lock implements AsyncDisposable {
     return this.lease.isLost;
   }
 
-  /** Release the lock; throw LeaseLostError if it was lost before. */
+  /** Release the lock; throw LeaseLostError if it was already lost. */
   async release(): Promise<void> {
     if (!this.#isShared) return this.lease.close();
     await unlock(this.#connections, this.name, this.lease);

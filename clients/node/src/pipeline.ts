@@ -26,7 +26,7 @@ export interface Queued {
 
 const asIs = (reply: Reply): Reply => reply;
 
-/** Commands in order; each method adds one. */
+/** A queue of commands for a pipeline or a transaction; each method appends one. */
 export class Commands {
   /** @internal */
   queued: Queued[] = [];
@@ -37,7 +37,7 @@ export class Commands {
     this.#requestIds = requestIds;
   }
 
-  /** How many commands there are. */
+  /** The number of queued commands. */
   get length(): number {
     return this.queued.length;
   }
@@ -105,8 +105,10 @@ export class Pipeline extends Commands {
     this.#scope = scope;
   }
 
-  /** Send all and return their results in order; the pipeline is empty afterwards. Throws the first error of a command,
-   * unless throwErrors is false: then errors are among the results. */
+  /**
+   * Send the queued commands and return their results in order; the pipeline is empty afterwards. Throws the first
+   * error of a command, unless throwErrors is false: then errors are among the results.
+   */
   async execute(options: { throwErrors?: boolean } = {}): Promise<Reply[]> {
     const queued = this.queued;
     this.queued = [];

@@ -27,9 +27,12 @@ const FIRST_ANSWER = new Set(['WRONG_TYPE', 'KEY_EXISTS', 'LEASE_NOT_FOUND', 'LE
 
 /** Timeouts and backoff, in milliseconds. */
 export interface Limits {
-  /** For a call, including its retries. */
+  /** The timeout of a whole call, including its retries. */
   timeout: number;
-  /** For one attempt: the client then tries another node. Asking for the leader gets a third of that. */
+  /**
+   * The timeout of each attempt, after which the client tries another node. A leader lookup times out after a third of
+   * this time.
+   */
   attemptTimeout: number;
   /** The longest backoff before the first retry. */
   firstPause: number;

@@ -31,7 +31,7 @@ const loaded = loadSync(['redan/kv/v1/kv.proto', 'redan/cluster/v1/cluster.proto
 });
 const types = loadPackageDefinition(loaded) as unknown as KvTypes & ClusterTypes & DetailTypes;
 
-/** The stubs: `new KVService(address, credentials)` is all of the service and nothing of this client. */
+/** The raw gRPC stubs. `new KVService(address, credentials)` has every method, but no leader discovery or retries. */
 export const { KVService } = types.redan.kv.v1 as KvTypes['redan']['kv']['v1'];
 export const { ClusterService } = types.redan.cluster.v1 as ClusterTypes['redan']['cluster']['v1'];
 

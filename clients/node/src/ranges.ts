@@ -2,7 +2,10 @@
 
 import { encoded, type Text } from './values.js';
 
-/** All keys that begin so, or those from `start` up to `end`, exclusive; a bound that is left out is none. */
+/**
+ * Selects the keys with a prefix, or those from `start` up to `end`, exclusive. Omit a bound to leave that side
+ * unbounded.
+ */
 export type Keys = { prefix: Text } | { start?: Text; end?: Text };
 
 /** Build a request's prefix or range field, or an empty object if neither is given. */

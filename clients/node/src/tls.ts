@@ -4,7 +4,7 @@ import { type ChannelCredentials, type ChannelOptions, credentials } from '@grpc
 import { isIP } from 'node:net';
 import { checkServerIdentity, createSecureContext, type SecureContextOptions } from 'node:tls';
 
-/** As `tls.connect` takes them: `ca`, `cert` and `key` are the content of PEM files. */
+/** TLS options, as for `tls.connect`. `ca`, `cert` and `key` are the contents of PEM files, not their paths. */
 export interface TlsOptions extends SecureContextOptions {
   /** The name that the certificates of all nodes must have; by default the host of each address. */
   servername?: string | undefined;

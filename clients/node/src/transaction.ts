@@ -8,13 +8,13 @@ import type { TxnResponse__Output } from './generated/redan/kv/v1/TxnResponse.js
 import { Commands } from './pipeline.js';
 import { type Argument, encoded, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
-/** How the string at a key must compare with another one, in byte order. */
+/** The operator of a transaction's condition. Strings are compared in byte order. */
 export type Comparison = 'equal' | 'notEqual' | 'greater' | 'less';
 
 export interface TransactionResult {
   /** Whether all conditions held, so that the commands of `success` ran, and not those of `failure`. */
   succeeded: boolean;
-  /** One for each command that ran, in order. */
+  /** One result for each command that ran, in order. */
   results: Reply[];
 }
 
@@ -42,33 +42,33 @@ export class Transaction {
     this.send = send;
   }
 
-  /** Expect that the string at a key equals this one, differs or is missing, or is greater or less. */
+  /** Add a condition that compares the string at a key with `value`. A missing key satisfies only 'notEqual'. */
   expectValue(key: Text, value: Argument, comparison: Comparison = 'equal'): this {
     this.#compare.push({ key: encoded(key), value: encoded(value), result: COMPARISONS[comparison] });
     return this;
   }
 
-  /** Expect that a key exists, of any type, or that it does not. */
+  /** Add the condition that a key of any type exists or, if `exists` is false, that it does not. */
   expectExists(key: Text, exists = true): this {
     this.#compare.push({ key: encoded(key), exists });
     return this;
   }
 
-  /** Expect that a key has not changed since this version was read, or that it has another version. */
+  /** Add the condition that a key still has the given version or, with 'notEqual', that it has a different one. */
   expectVersion(key: Text, version: bigint, comparison: 'equal' | 'notEqual' = 'equal'): this {
     this.#compare.push({ key: encoded(key), version: String(version), result: COMPARISONS[comparison] });
     return this;
   }
 
-  /** Expect that a lock is still held with this fencing token. */
+  /** Add the condition that a lock is still held with this fencing token. */
   expectLock(name: Text, token: bigint): this {
     this.#compare.push({ key: encoded(name), lockToken: String(token) });
     return this;
   }
 
   /**
-   * Run it. Throws the first error of a command, unless throwErrors is false: then errors are among the results. The
-   * other commands have still run.
+   * Run the transaction. Throws the first error of a command, unless throwErrors is false: then errors are among the
+   * results. The other commands have still run.
    */
   async execute(options: { throwErrors?: boolean } = {}): Promise<TransactionResult> {
     const { success, failure } = { success: this.success.queued, failure: this.failure.queued };

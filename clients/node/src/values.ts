@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { errorOfCommand, RedanError } from './errors.js';
 import type { Value__Output } from './generated/redan/kv/v1/Value.js';
 
-/** A key or a string; a string of JavaScript is sent as UTF-8. */
+/** A key or a string; a JavaScript string is sent as UTF-8. */
 export type Text = string | Uint8Array;
 /** An argument of a command; numbers are sent as decimal text. */
 export type Argument = Text | number | bigint;

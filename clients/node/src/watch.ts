@@ -11,18 +11,18 @@ import type { Attempts } from './policy.js';
 import { type Keys, keysOf } from './ranges.js';
 import { encoded, type Text } from './values.js';
 
-/** A place in the history of all changes, the same on every node. */
+/** A position in the history of changes, valid on every node. */
 export interface Position {
-  /** Index of an entry of the log. */
+  /** The index of an entry in the replicated log. */
   index: bigint;
-  /** The number of earlier changes in this entry. */
+  /** The offset of the change within that log entry, counted from 0. */
   place: number;
 }
 
 export interface WatchOptions {
   /** Whether to report the previous values. */
   withPrevious?: boolean;
-  /** Where to begin, such as the `position` of another watch; now by default. */
+  /** The position to start from, such as the `position` of an earlier watch; now by default. */
   position?: Position;
   /** Ends the watch; an iteration over it ends too. */
   signal?: AbortSignal;
@@ -30,21 +30,21 @@ export interface WatchOptions {
 
 export interface Change {
   /**
-   * `stored`: the key was created or changed. `removed`: it is gone. `flushed`: all keys of the database are gone.
-   * `swapped`: the database has the keys of another one, which have to be read again.
+   * `stored`: the key was created or changed. `removed`: it was deleted. `flushed`: all keys of the database were
+   * deleted. `swapped`: the database was swapped with another one (SWAPDB), so read its keys again.
    */
   kind: 'stored' | 'removed' | 'flushed' | 'swapped';
-  /** What was done, by the names of Redis's keyspace events, such as `set`, `hset`, `del` or `expired`. */
+  /** The name of the equivalent Redis keyspace event, such as `set`, `hset`, `del` or `expired`. */
   event: string;
-  /** Empty if all keys changed. */
+  /** The changed key; empty if the database was flushed or swapped. */
   key: Buffer;
-  /** Type of what the key holds now, such as `string`; empty if it is gone. */
+  /** The key's new type, such as `string`; empty if the key was deleted. */
   type: string;
-  /** The string that the key holds now; null for other types, and for more than 1 MiB, which `get` reads. */
+  /** The new value of a string key; null for other types, and for values over 1 MiB: read those with `get`. */
   value: Buffer | null;
-  /** Type of what it held before, if asked for; empty if there was no key. */
+  /** The key's previous type, if requested; empty if the key did not exist. */
   previousType: string;
-  /** The string that it held before, if asked for; null as `value` is. */
+  /** The key's previous value, if requested; null in the same cases as `value`. */
   previousValue: Buffer | null;
   position: Position;
 }
@@ -94,12 +94,12 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     signal?.addEventListener('abort', () => void this.close(), { once: true });
   }
 
-  /** The position after the last reported change. Another watch can resume there, also in another process. */
+  /** The position after the last reported change. Another watch can resume from it, even in another process. */
   get position(): Position | undefined {
     return this.#changes[0]?.position ?? this.#start;
   }
 
-  /** Wait until the watch has started. To keep a copy, read the keys after that and apply the changes. */
+  /** Wait until the watch has started. To keep a local copy, read the keys afterwards, then apply the changes. */
   ready(): Promise<void> {
     this.#begun ??= this.#receive().catch((error: unknown) => {
       this.#begun = undefined;
@@ -122,13 +122,13 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
     return change === undefined ? { done: true, value: undefined } : { done: false, value: change };
   }
 
-  /** End it, as leaving a `for await` does. */
+  /** Close the watch. Leaving a `for await` loop calls this. */
   async return(): Promise<IteratorResult<Change, undefined>> {
     await this.close();
     return { done: true, value: undefined };
   }
 
-  /** End it; an iteration over it ends too. */
+  /** Close the watch, which also ends any loop over it. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#connections.opened.delete(this);

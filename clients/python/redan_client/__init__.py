@@ -1,4 +1,4 @@
-"""The client of Redan: `Client` waits, `AsyncClient` is awaited; both find the leader and repeat what is safe."""
+"""The Redan client: `Client` blocks, `AsyncClient` is for asyncio. Both find the leader and retry when it is safe."""
 
 import os
 

@@ -1,7 +1,7 @@
 """The client for asyncio.
 
-Guarantees: one channel a node, made when it is first asked; nothing runs between calls but what keeps leases
-alive. Whoever cancels a call may have it applied nevertheless.
+Guarantees: one gRPC channel per node, opened on first use; only lease renewal runs in the
+background. Whoever cancels a call may have it applied nevertheless.
 Leaves to the caller: closing, or a with statement.
 Reference: redan_client.requests (what calls mean), policy (what is repeated), routes (who is asked).
 """
@@ -41,7 +41,10 @@ DEFAULT_SETTINGS: Final = Settings()
 
 
 class AsyncClient(AsyncCollections):
-    """Reads and writes keys of a cluster. Create it in a running event loop; it connects on the first call."""
+    """The client for asyncio.
+
+    It reads and writes keys of a cluster, and connects on the first call.
+    """
 
     def __init__(
         self,
@@ -54,8 +57,9 @@ class AsyncClient(AsyncCollections):
         request_ids: bool = True,
         settings: Settings = DEFAULT_SETTINGS,
     ) -> None:
-        """Take the addresses of some nodes, host:port; raise ValueError for an invalid address, or a password that is
-        not ASCII.
+        """Create a client, given the host:port addresses of one or more nodes.
+
+        Raise ValueError for an invalid address, or if a password without a user is not printable ASCII.
 
         Without a user the password is that of the default user. With tls every connection uses TLS. Without
         request_ids, a write with an unknown outcome is not retried, and raises OutcomeUnknownError.
@@ -137,9 +141,9 @@ class AsyncClient(AsyncCollections):
         keep_ttl: bool = False,
         lease_id: int | None = None,
     ) -> Swap:
-        """Store a string atomically if the key has the expected value; the result is true if it had.
+        """Store a string atomically if the key has the expected value; the result is truthy if it was stored.
 
-        With expected None the key must not exist; with value None it is removed.
+        If expected is None, the key must not exist. If value is None, the key is deleted.
         """
         expires = expiry(ttl, expire_at, keep_ttl, lease_id)
         return await self._run(self._requests.compare_and_swap(key, expected, value, expires))
@@ -204,9 +208,9 @@ class AsyncClient(AsyncCollections):
     def scan_stream(
         self, match: Text = "", *, with_values: bool = False, page_size: int = 0, read_mode: ReadMode | None = None
     ) -> AsyncIterator[Entry]:
-        """Yield what `scan` yields, from one stream instead of a call for each page.
+        """Like `scan`, but use one gRPC stream instead of a call per page.
 
-        A broken stream resumes on any node after its last response.
+        If the stream breaks, it resumes where it stopped, on any node.
         """
         return streamed(self, self._requests.scan_stream(match, with_values, page_size, read_mode))
 
@@ -224,7 +228,8 @@ class AsyncClient(AsyncCollections):
     ) -> AsyncIterator[RangeEntry]:
         """Yield keys in byte order: all, those with a prefix, or those from start up to end, exclusive.
 
-        limit is the maximum number, or 0 for all. A key that exists throughout the iteration is yielded exactly once.
+        limit is the maximum number of keys, or 0 for all. A key that exists throughout the iteration is yielded exactly
+        once.
         """
         keys, token, left = keys_between(prefix, start, end), "", limit
         size = min(page_size or limit, limit or page_size, PAGE_KEYS_MAX)
@@ -244,8 +249,8 @@ class AsyncClient(AsyncCollections):
     ) -> int:
         """Remove the keys with a prefix, or from start up to end, exclusive, atomically; return how many were removed.
 
-        limit removes only that many, from the start. With 0, a range may have up to 100,000 keys. Prefix "" means all
-        keys.
+        A positive limit removes only the first limit keys. With 0, the call fails if the range has more than 100,000
+        keys. Prefix "" means all keys.
         """
         keys = keys_between(prefix, start, end)
         if not keys:
@@ -274,12 +279,11 @@ class AsyncClient(AsyncCollections):
         with_previous: bool = False,
         position: Position | None = None,
     ) -> AsyncWatch:
-        """Return an iterator of the changes of a key, of all with a prefix, or of those from start up to end,
-        exclusive.
+        """Return an iterator over changes to one key, to keys with a prefix, or to keys from start to end, exclusive.
 
-        It starts now, or at a position. with_previous adds the previous values. If its node fails, it resumes on
-        another one, without missing or repeating a change. Raises CompactedError for changes that no node has
-        retained. A with statement starts it at once, and closes it at the end.
+        The watch starts now, or at position if one is given. with_previous adds the previous values. If its node fails,
+        it resumes on another one, without missing or repeating a change. Raises CompactedError for changes that no node
+        has retained. A with statement starts it at once, and closes it at the end.
         """
         keys = keys_between(prefix, start, end)
         if (key is not None) == bool(keys):
@@ -289,9 +293,10 @@ class AsyncClient(AsyncCollections):
         return AsyncWatch(self, self._requests.watch(keys, with_previous, position))
 
     def lease(self, ttl: float) -> AsyncLease:
-        """Return a lease for a with statement: a TTL for keys and locks, renewed until the statement ends.
+        """Return a lease, a TTL shared by keys and locks, as a context manager that renews it until the block exits.
 
-        If this program ends or loses its connection, its keys and locks expire after ttl seconds (1 to 30 days).
+        If this program ends or loses its connection, its keys and locks expire after ttl seconds. ttl must be between 1
+        second and 30 days.
         """
         return AsyncLease(self, ttl)
 
@@ -317,17 +322,17 @@ class AsyncClient(AsyncCollections):
         wait: float | None = None,
         lease: AsyncLease | None = None,
     ) -> AsyncLock:
-        """Return a lock for a with statement, which only one program can hold at a time.
+        """Return a distributed lock, as a context manager that acquires and releases it.
 
-        It waits indefinitely, or at most wait seconds: then it raises LockHeldError. If this program ends or loses its
-        connection, the lock is released after ttl seconds. Its fencing token is greater than that of every earlier
-        holder, so a resource can reject a smaller one, as `transaction().expect_lock` does. With a lease of yours, ttl
-        is that of the lease.
+        On entry it blocks until the lock is free. If wait is given, it raises LockHeldError after that many seconds. If
+        this program ends or loses its connection, the lock is released after ttl seconds. Its fencing token is greater
+        than that of every earlier holder, so writes of an earlier holder can be rejected; see
+        `transaction().expect_lock`. If you pass a lease, that lease holds the lock and ttl is ignored.
         """
         return AsyncLock(self, name, ttl, wait, lease)
 
     async def get_lock(self, name: Text, *, read_mode: ReadMode | None = None) -> LockInfo:
-        """Return who holds a lock, and how many wait for it."""
+        """Return the holder of a lock and the number of waiting clients."""
         return await self._run(self._requests.get_lock(name).reading(read_mode))
 
     async def status(self) -> cluster_pb2.StatusResponse:

@@ -48,7 +48,7 @@ class Queued(NamedTuple):
 
 
 class Commands:
-    """Commands in order; each method adds one."""
+    """A queue of commands for a pipeline or a transaction; each command method appends one."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -59,7 +59,7 @@ class Commands:
 
     @property
     def queued(self) -> tuple[Queued, ...]:
-        """What was added so far."""
+        """The commands queued so far."""
         return tuple(self._queued)
 
     def get(self, key: Text) -> Self:
@@ -144,7 +144,7 @@ class Commands:
         return self
 
     def take(self, read_mode: ReadMode | None = None) -> Batches:
-        """Return what was added, for sending, and start empty again."""
+        """Return the queued commands as batches to send, and empty the queue."""
         queued, self._queued = self._queued, []
         return Batches(queued, self._requests.database, read_mode)
 

@@ -24,7 +24,8 @@ Argument: TypeAlias = bytes | str | int | float
 """An argument of a command; numbers are sent as decimal text."""
 ReadMode: TypeAlias = Literal["linearizable", "stale"]
 """The consistency of a read. linearizable: it reflects every write that was acknowledged before. stale: it reflects the
-local state of the node, which may be out of date, but needs no leader and no round trip.
+local state of the node, which may be out of date; the node responds without contacting other nodes, even if there is no
+leader.
 """
 T = TypeVar("T")
 

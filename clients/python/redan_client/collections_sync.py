@@ -84,7 +84,7 @@ class Collections:
     ) -> bool:
         """Set fields and their expiry time atomically; return whether they were set.
 
-        A condition applies to all fields.
+        With the condition "if_absent" none of the fields may exist, and with "if_present" all must.
         """
         if not (expires := expiry(ttl, expire_at, keep_ttl, None)):
             raise ValueError("one of ttl, expire_at and keep_ttl is needed")
@@ -106,7 +106,7 @@ class Collections:
     def hash_scan(
         self, key: Text, match: Text = "", *, page_size: int = 0, read_mode: ReadMode | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield fields with their values, as scan does with keys."""
+        """Yield the fields that match a Redis glob pattern, with their values, like HSCAN."""
         token = ""
         while True:
             entries, token = self._run(self._requests.hash_scan(key, match, page_size, token).reading(read_mode))
@@ -121,9 +121,10 @@ class Collections:
     def list_pop(
         self, *keys: Text, end: ListEnd = "head", count: int = 1, wait: float | None = None
     ) -> tuple[bytes, list[bytes]] | None:
-        """Take up to count values from the first list that has any; return its key and the values, or None.
+        """Pop up to count values from the first non-empty list; return its key and the values, or None.
 
-        With wait it waits up to that many seconds for one. Such a call is not retried if its outcome is unknown.
+        If all lists are empty and wait is given, block for up to wait seconds, like BLPOP. A blocking call is not
+        retried if its outcome is unknown.
         """
         return self._run(self._requests.list_pop(keys, end, count, wait))
 
@@ -136,7 +137,10 @@ class Collections:
         destination_end: ListEnd = "tail",
         wait: float | None = None,
     ) -> bytes | None:
-        """Move a value from one list to another and return it, or None if there is none; it waits as list_pop does."""
+        """Move a value between lists and return it, or None if the source is empty.
+
+        With wait, block as list_pop does.
+        """
         return self._run(self._requests.list_move(source, destination, source_end, destination_end, wait))
 
     def list_range(
@@ -150,7 +154,7 @@ class Collections:
         return self._run(self._requests.list_length(key).reading(read_mode))
 
     def list_trim(self, key: Text, start: int, stop: int) -> None:
-        """Remove all values but those between two indexes, inclusive."""
+        """Keep only the values from index start to stop, inclusive, like LTRIM."""
         self._run(self._requests.list_trim(key, start, stop))
 
     def set_add(self, key: Text, *members: Argument) -> int:
@@ -172,7 +176,7 @@ class Collections:
     def set_scan(
         self, key: Text, match: Text = "", *, page_size: int = 0, read_mode: ReadMode | None = None
     ) -> Iterator[bytes]:
-        """Yield the members of a set, as scan does with keys."""
+        """Yield the members of a set that match a Redis glob pattern, like SSCAN."""
         token = ""
         while True:
             entries, token = self._run(self._requests.set_scan(key, match, page_size, token).reading(read_mode))
@@ -181,7 +185,7 @@ class Collections:
                 return
 
     def set_pop(self, key: Text, count: int = 1) -> set[bytes]:
-        """Take up to count random members out of a set and return them."""
+        """Remove and return up to count random members of a set."""
         return self._run(self._requests.set_pop(key, count))
 
     def set_combine(
@@ -191,7 +195,7 @@ class Collections:
         return self._run(self._requests.set_combine(keys, operation).reading(read_mode))
 
     def set_store(self, destination: Text, *keys: Text, operation: SetOperation = "union") -> int:
-        """Store at a key what set_combine returns; return its number of members."""
+        """Store the union, intersection or difference of sets at destination; return its number of members."""
         return self._run(self._requests.set_store(destination, keys, operation))
 
     def sorted_set_add(
@@ -237,17 +241,23 @@ class Collections:
         offset: int = 0,
         read_mode: ReadMode | None = None,
     ) -> Scored:
-        """Return members with their scores in order: all, or those within a range; limit 0 is none."""
+        """Return all members, or those within a range, with their scores and ordered by score.
+
+        A limit of 0 means no limit.
+        """
         return self._run(self._requests.sorted_set_range(key, within, reverse, limit, offset).reading(read_mode))
 
     def sorted_set_count(
         self, key: Text, within: ScoreRange | TextRange | None = None, *, read_mode: ReadMode | None = None
     ) -> int:
-        """Return how many members there are, or how many within a range."""
+        """Return the number of members of a sorted set, or of those within a range."""
         return self._run(self._requests.sorted_set_count(key, within).reading(read_mode))
 
     def sorted_set_pop(
         self, *keys: Text, highest: bool = False, count: int = 1, wait: float | None = None
     ) -> tuple[bytes, Scored] | None:
-        """Take up to count members with the lowest or highest scores, and wait, as list_pop does."""
+        """Pop up to count members with the lowest or highest scores from the first non-empty sorted set.
+
+        Return its key and the members, or None. With wait, block as list_pop does.
+        """
         return self._run(self._requests.sorted_set_pop(keys, highest, count, wait))

@@ -20,13 +20,13 @@ class LeaseInfo:
     """The state of a lease."""
 
     remaining: float
-    """Seconds that it still lives unless it is kept alive."""
+    """Seconds until the lease expires, unless it is renewed."""
     ttl: float
-    """Seconds that it lives after it was kept alive."""
+    """The full TTL in seconds, which each renewal restores."""
     keys: list[tuple[int, bytes]]
-    """Database and name of each of its keys."""
+    """The keys attached to the lease, as (database, key) pairs."""
     locks: list[bytes]
-    """Names of the locks that are held by it."""
+    """The names of the locks that the lease holds."""
 
 
 class LockInfo(NamedTuple):
@@ -35,9 +35,9 @@ class LockInfo(NamedTuple):
     lease_id: int
     """The lease that holds it; 0 if the lock is free."""
     token: int
-    """The token of the holder; 0 if the lock is free."""
+    """The holder's fencing token; 0 if the lock is free."""
     waiting: int
-    """How many wait for it."""
+    """The number of clients waiting for the lock."""
 
 
 class CoordinationRequests(RequestIds):

@@ -4,12 +4,12 @@ failed.
 Tree::
 
     RedanError
-    ├── RequestError            the same request fails again
+    ├── RequestError            rejected: a retry would fail the same way
     │   ├── AuthenticationError the password is wrong or missing
     │   ├── CompactedError      changes that a watch asks for are no longer retained
-    │   └── LeaseLostError      a lease has ended, and what it held may be held by others
+    │   └── LeaseLostError      the lease has ended, and others may hold its locks
     ├── NotAppliedError         not applied: it is safe to retry
-    │   └── LockHeldError       another one holds the lock
+    │   └── LockHeldError       another lease holds the lock
     └── OutcomeUnknownError     a write may or may not be applied
 
 Guarantees: an error that is not known to be harmless is an OutcomeUnknownError.
@@ -50,7 +50,7 @@ class RedanError(Exception):
     ) -> None:
         super().__init__(text)
         self.code = code
-        """Name of the canonical status code, such as ABORTED."""
+        """Name of the gRPC status code, such as ABORTED."""
         self.reason = reason
         """The reason, such as WRONG_TYPE; empty if the error is not from a node."""
         self.metadata = metadata
@@ -71,7 +71,7 @@ class CompactedError(RequestError):
 
 
 class LeaseLostError(RequestError):
-    """A lease has ended: its keys are gone, and others may hold its locks."""
+    """The lease has expired or was revoked: its keys are deleted, and other clients may hold its locks."""
 
 
 class NotAppliedError(RedanError):
@@ -79,7 +79,7 @@ class NotAppliedError(RedanError):
 
 
 class LockHeldError(NotAppliedError):
-    """Another lease held the lock for the whole wait."""
+    """The wait for a lock timed out because another lease holds it."""
 
 
 class OutcomeUnknownError(RedanError):

@@ -31,12 +31,12 @@ LONGEST_WAIT: Final = 86_400.0
 
 
 class AsyncLease:
-    """A TTL that keys and locks share, renewed for as long as the program runs; created by AsyncClient.lease."""
+    """A TTL shared by keys and locks, renewed in the background until it is closed; created by AsyncClient.lease."""
 
     def __init__(self, client: AsyncClient, ttl: float) -> None:
         self._client = client
         self.id = 0
-        """Its id, for `set` and other writes; 0 before it was granted."""
+        """The lease id, to pass as `lease_id` to `set` and other writes; 0 until the lease is granted."""
         self.ttl = ttl
         """Its TTL in seconds, counted from the last renewal."""
         self._ends = inf
@@ -76,7 +76,7 @@ class AsyncLease:
         self._alongside = Alongside(self._keep_alive)
 
     async def close(self) -> None:
-        """End the lease, with its keys and locks. Raise LeaseLostError if it had ended before."""
+        """Revoke the lease, deleting its keys and releasing its locks. Raise LeaseLostError if it was already lost."""
         alongside, self._alongside = self._alongside, None
         if alongside is None:
             return
@@ -97,11 +97,11 @@ class AsyncLease:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it has ended, or may have, before it was closed."""
+        """Whether the lease is lost: it has expired, or may have, before being closed."""
         return monotonic() >= self._ends
 
     async def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost, at most `timeout` seconds; return whether it is. Closing it ends the wait too."""
+        """Block until the lease is lost or closed, or `seconds` have passed; return whether it is lost."""
         until = monotonic() + seconds
         while not self.is_lost and (now := monotonic()) < until:
             if await self._over.wait(min(self._ends, until) - now):
@@ -163,7 +163,7 @@ class AsyncLock:
                 raise
 
     async def acquire(self) -> int:
-        """Take the lock and return its token. Raise LockHeldError if another lease holds it for the whole wait."""
+        """Acquire the lock and return its fencing token. Raise LockHeldError if the wait times out."""
         if not self._is_shared:
             self.lease = AsyncLease(self._client, self.lease.ttl)
             await self.lease.grant()
@@ -176,7 +176,7 @@ class AsyncLock:
         return self.token
 
     async def release(self) -> None:
-        """Release the lock. Raise LeaseLostError if it was lost before."""
+        """Release the lock. Raise LeaseLostError if it was already lost."""
         self.token = 0
         if not self._is_shared:
             await self.lease.close()
@@ -187,11 +187,11 @@ class AsyncLock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, or may have, while the lock was held: another program may hold it."""
+        """Whether the lock's lease has expired or may have, so that another client may now hold the lock."""
         return self.lease.is_lost
 
     async def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost; return whether it is, as AsyncLease.wait_lost does."""
+        """Block until the lock is lost or its lease is closed, or `seconds` have passed; return whether it is lost."""
         return await self.lease.wait_lost(seconds)
 
     async def _take(self) -> int:

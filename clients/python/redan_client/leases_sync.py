@@ -32,12 +32,12 @@ LONGEST_WAIT: Final = 86_400.0
 
 
 class Lease:
-    """A TTL that keys and locks share, renewed for as long as the program runs; created by Client.lease."""
+    """A TTL shared by keys and locks, renewed in the background until it is closed; created by Client.lease."""
 
     def __init__(self, client: Client, ttl: float) -> None:
         self._client = client
         self.id = 0
-        """Its id, for `set` and other writes; 0 before it was granted."""
+        """The lease id, to pass as `lease_id` to `set` and other writes; 0 until the lease is granted."""
         self.ttl = ttl
         """Its TTL in seconds, counted from the last renewal."""
         self._ends = inf
@@ -77,7 +77,7 @@ class Lease:
         self._alongside = Alongside(self._keep_alive)
 
     def close(self) -> None:
-        """End the lease, with its keys and locks. Raise LeaseLostError if it had ended before."""
+        """Revoke the lease, deleting its keys and releasing its locks. Raise LeaseLostError if it was already lost."""
         alongside, self._alongside = self._alongside, None
         if alongside is None:
             return
@@ -98,11 +98,11 @@ class Lease:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it has ended, or may have, before it was closed."""
+        """Whether the lease is lost: it has expired, or may have, before being closed."""
         return monotonic() >= self._ends
 
     def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost, at most `timeout` seconds; return whether it is. Closing it ends the wait too."""
+        """Block until the lease is lost or closed, or `seconds` have passed; return whether it is lost."""
         until = monotonic() + seconds
         while not self.is_lost and (now := monotonic()) < until:
             if self._over.wait(min(self._ends, until) - now):
@@ -164,7 +164,7 @@ class Lock:
                 raise
 
     def acquire(self) -> int:
-        """Take the lock and return its token. Raise LockHeldError if another lease holds it for the whole wait."""
+        """Acquire the lock and return its fencing token. Raise LockHeldError if the wait times out."""
         if not self._is_shared:
             self.lease = Lease(self._client, self.lease.ttl)
             self.lease.grant()
@@ -177,7 +177,7 @@ class Lock:
         return self.token
 
     def release(self) -> None:
-        """Release the lock. Raise LeaseLostError if it was lost before."""
+        """Release the lock. Raise LeaseLostError if it was already lost."""
         self.token = 0
         if not self._is_shared:
             self.lease.close()
@@ -188,11 +188,11 @@ class Lock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, or may have, while the lock was held: another program may hold it."""
+        """Whether the lock's lease has expired or may have, so that another client may now hold the lock."""
         return self.lease.is_lost
 
     def wait_lost(self, seconds: float = inf) -> bool:
-        """Wait until it is lost; return whether it is, as Lease.wait_lost does."""
+        """Block until the lock is lost or its lease is closed, or `seconds` have passed; return whether it is lost."""
         return self.lease.wait_lost(seconds)
 
     def _take(self) -> int:

@@ -34,9 +34,12 @@ class Settings:
     """Timeouts and backoff."""
 
     timeout: float = 10.0
-    """Seconds for a call, including its retries."""
+    """The timeout of a whole call, including its retries, in seconds."""
     attempt_timeout: float = 3.0
-    """Seconds for one attempt: the client then tries another node. Asking for the leader gets a third of that."""
+    """The timeout of each attempt, in seconds, after which the client tries another node.
+
+    A leader lookup times out after a third of this time.
+    """
     first_pause: float = 0.02
     """The longest backoff before the first retry, in seconds."""
     longest_pause: float = 0.5

@@ -18,24 +18,24 @@ PAGE_KEYS_MAX: Final = 10_000
 
 
 class RangeEntry(NamedTuple):
-    """A key of a range."""
+    """A key returned by a range read, with its type and value."""
 
     key: bytes
     value: bytes | None
     """The string; None if the key holds another type, or if only keys were asked for."""
     type: str
-    """Type of what it holds, such as `string` or `hash`."""
+    """The key's type, such as `string` or `hash`."""
     value_omitted: bool
-    """Whether the string was too long for the page; `get` reads it."""
+    """Whether the value was left out because the response would be too large. Use `get` to read it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Swap:
-    """What became of a compare_and_swap; true if the key was changed."""
+    """The result of compare_and_swap; truthy if the key was changed."""
 
     swapped: bool
     current: bytes | None
-    """The string that is there instead of the expected one; None if there is none, or if `swapped` is true."""
+    """The key's current value if the swap failed; None if there is none, or if `swapped` is true."""
 
     def __bool__(self) -> bool:
         return self.swapped
@@ -43,12 +43,12 @@ class Swap:
 
 @dataclass(frozen=True, order=True, slots=True)
 class Position:
-    """A place in the history of all changes, the same on every node."""
+    """A position in the history of changes, valid on every node."""
 
     index: int
-    """Index of an entry of the log."""
+    """The index of an entry in the replicated log."""
     place: int
-    """The number of earlier changes in this entry."""
+    """The offset of the change within that log entry, counted from 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,21 +56,21 @@ class Change:
     """One change of a key."""
 
     kind: ChangeKind
-    """stored: the key was created or changed. removed: it is gone. flushed: all keys of the database are gone. swapped:
-    the database has the keys of another one, which have to be read again.
+    """stored: the key was created or changed. removed: it was deleted. flushed: all keys of the database were deleted.
+    swapped: the database was swapped with another one (SWAPDB), so read its keys again.
     """
     event: str
-    """What was done, by the names of Redis's keyspace events, such as `set`, `hset`, `del` or `expired`."""
+    """The name of the equivalent Redis keyspace event, such as `set`, `hset`, `del` or `expired`."""
     key: bytes
-    """Empty if all keys changed."""
+    """The changed key; empty if the database was flushed or swapped."""
     type: str
-    """Type of what the key holds now, such as `string`; empty if it is gone."""
+    """The key's new type, such as `string`; empty if the key was deleted."""
     value: bytes | None
-    """The string that the key holds now; None for other types, and for more than 1 MiB, which `get` reads."""
+    """The new value of a string key; None for other types, and for values over 1 MiB: read those with `get`."""
     previous_type: str
-    """Type of what it held before, if asked for; empty if there was no key."""
+    """The key's previous type, if requested; empty if the key did not exist."""
     previous_value: bytes | None
-    """The string that it held before, if asked for; None as `value` is."""
+    """The key's previous value, if requested; None in the same cases as `value`."""
     position: Position
 
 

@@ -82,20 +82,20 @@ class Entry(NamedTuple):
     value: bytes | None
     """The string, if values were asked for; None if the key holds another type or has just been removed."""
     value_omitted: bool
-    """Whether the string was too long for the page; `get` reads it."""
+    """Whether the value was left out because the response would be too large. Use `get` to read it."""
 
 
 class Versioned(NamedTuple):
-    """A key of any type at one moment."""
+    """A key's version, type and content, read atomically."""
 
     version: int
-    """0 if the key does not exist. `transaction().expect_version` compares it."""
+    """The key's version, for `transaction().expect_version`; 0 if the key does not exist."""
     type: str
     """string, hash, list, set, zset, stream, or none."""
     value: bytes | None
-    """The string; None for the other types."""
+    """The value of a string key; None for other types."""
     collection: Any
-    """All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and similar commands."""
+    """The whole content of a non-string key, as `execute` returns it for HGETALL, LRANGE and similar commands."""
 
 
 class Requests(CollectionRequests, RangeRequests, CoordinationRequests):

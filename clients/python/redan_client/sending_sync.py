@@ -30,7 +30,7 @@ class Pipeline(Commands):
         self._read_mode = read_mode
 
     def execute(self, *, raise_errors: bool = True) -> list[Any]:
-        """Send all and return their results in order; the pipeline is empty afterwards.
+        """Send the queued commands and return their results in order; the pipeline is empty afterwards.
 
         Raises the first error of a command, unless raise_errors is false: then errors are among the results.
         """
@@ -75,7 +75,7 @@ class Transaction(Expectations):
         self._client = client
 
     def execute(self, *, raise_errors: bool = True) -> TransactionResult:
-        """Run it; the result is true if all conditions held.
+        """Run the transaction; the result is truthy if all conditions held.
 
         Raises the first error of a command, unless raise_errors is false: then errors are among the results. The other
         commands have still run.

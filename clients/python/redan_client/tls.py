@@ -31,9 +31,9 @@ class Tls:
     ) -> None:
         """Read PEM files. Raise OSError, or ValueError for a file with other content.
 
-        ca has the CAs that signed the certificates of the nodes; the default is those of the system. cert and key are
-        the client's own, for nodes that ask for a certificate. server_name is the name that the certificates of all
-        nodes must have; the default is the host of each address.
+        ca is the file of trusted CA certificates; by default the system's are used. cert and key are the client
+        certificate and its private key, for nodes that require one. server_name is the name that the certificates of
+        all nodes must have; the default is the host of each address.
         """
         if (cert is None) != (key is None):
             raise ValueError("cert and key are given together, or not at all")
@@ -48,7 +48,7 @@ class Tls:
         self.ssl_context()
 
     def ssl_context(self) -> ssl.SSLContext:
-        """Return the same certificates as a context of the standard library."""
+        """Return an ssl.SSLContext with the same certificates."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self.ca is not None:
             try:

@@ -33,7 +33,7 @@ class TransactionResult:
     succeeded: bool
     """Whether all conditions held, so that the commands of `success` ran, and not those of `failure`."""
     results: list[Any]
-    """One for each command that ran, in order."""
+    """One result for each command that ran, in order."""
 
     def __bool__(self) -> bool:
         return self.succeeded
@@ -53,19 +53,22 @@ class Expectations:
         self._compare: list[kv_pb2.Compare] = []
 
     def expect_value(self, key: Text, value: Argument, comparison: Comparison = "equal") -> Self:
-        """Expect that the string at a key equals this one, differs or is missing, or is greater or less."""
+        """Add a condition that compares the string at a key with value, in byte order.
+
+        A missing key satisfies only "not_equal".
+        """
         return self._expect(key, value=encoded(value), result=_COMPARISONS[comparison])
 
     def expect_exists(self, key: Text, exists: bool = True) -> Self:
-        """Expect that a key exists, of any type, or that it does not."""
+        """Add the condition that a key of any type exists or, with exists=False, that it does not."""
         return self._expect(key, exists=exists)
 
     def expect_version(self, key: Text, version: int, comparison: Literal["equal", "not_equal"] = "equal") -> Self:
-        """Expect that a key has not changed since this version was read, or that it has another version."""
+        """Add the condition that a key still has the given version or, with "not_equal", a different one."""
         return self._expect(key, version=version, result=_COMPARISONS[comparison])
 
     def expect_lock(self, name: Text, token: int) -> Self:
-        """Expect that a lock is still held with this fencing token."""
+        """Add the condition that a lock is still held with this fencing token."""
         return self._expect(name, lock_token=token)
 
     def _expect(self, key: Text, **target: Any) -> Self:
@@ -73,7 +76,7 @@ class Expectations:
         return self
 
     def call(self) -> Call[TransactionResult]:
-        """Return the whole as a call."""
+        """Build the Txn call for this transaction."""
         success, failure = self.success.queued, self.failure.queued
         request = kv_pb2.TxnRequest(
             database=self._requests.database,

@@ -73,12 +73,12 @@ class AsyncWatch:
         return self._changes.popleft()
 
     async def begin(self) -> None:
-        """Wait until the watch has started. To keep a copy, read the keys after that and apply the changes."""
+        """Wait until the watch has started. To keep a local copy, read the keys afterwards, then apply the changes."""
         if self._call is None:
             await self._receive()
 
     async def close(self) -> None:
-        """End it; an iteration over it ends too."""
+        """Close the watch, which also ends any loop over it."""
         self._is_closed = True
         self._client._opened.discard(self)
         if self._call is not None:
@@ -86,7 +86,7 @@ class AsyncWatch:
 
     @property
     def position(self) -> Position:
-        """The position after the last reported change. Another watch can resume there, also in another process."""
+        """The position after the last reported change. Another watch can resume from it, even in another process."""
         if self._changes:
             return self._changes[0].position
         return Position(self._request.start.index, self._request.start.place)

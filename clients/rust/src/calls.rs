@@ -41,7 +41,7 @@ impl<Q: Method, T: Send + 'static> IntoFuture for Call<Q, Q::Response, T> {
 }
 
 impl<Q: Read, T> Call<Q, Q::Response, T> {
-    /// Overrides the nodes' read mode.
+    /// Sets the consistency of the read, overriding the node's `read_mode` setting.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         *self.request.mode() = mode.into();
         self
@@ -52,7 +52,7 @@ impl<Q: Read, T> Call<Q, Q::Response, T> {
 pub trait Method: Clone + Send + Sync + Sized + 'static {
     /// The type of its result.
     type Response: Send + 'static;
-    /// What it means to make the call again.
+    /// Whether the call is safe to retry.
     const REPETITION: Repetition;
 
     /// Makes the call with the stub.
@@ -64,7 +64,7 @@ pub trait Method: Clone + Send + Sync + Sized + 'static {
     /// Returns the header of a response.
     fn header(response: &Self::Response) -> Option<&ResponseHeader>;
 
-    /// Returns the place of the request id, if there is one.
+    /// Returns a mutable reference to the request id, if the request has one.
     fn request_id(&mut self) -> Option<&mut String> {
         None
     }

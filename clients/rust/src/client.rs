@@ -36,7 +36,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Reads and writes keys of a cluster.
 ///
-/// Clones are cheap and share their connections. Nothing runs between calls, but for leases that are held.
+/// Clones are cheap and share their connections. Only lease renewal runs in the background.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -71,7 +71,8 @@ pub struct Connect {
 impl Connect {
     /// Makes every connection use TLS; needs the feature `tls`.
     ///
-    /// A `domain_name` is expected of all nodes. Without one, each node's certificate must have the host of its address.
+    /// If `domain_name` is set, every node's certificate must match that name; otherwise it must match the host in the
+    /// node's address.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, config: crate::ClientTlsConfig) -> Self {
         self.transport = Transport::Tls(Box::new(config));
@@ -84,7 +85,7 @@ impl Connect {
         self
     }
 
-    /// Sets the password. That of the default user must be printable ASCII.
+    /// Sets the password. Without a user, it must be printable ASCII.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = password.into();
         self
@@ -96,32 +97,33 @@ impl Connect {
         self
     }
 
-    /// Sends writes without ids: a write with an unknown outcome is then not retried.
+    /// Disables request ids. A write with an unknown outcome is then not retried.
     pub fn without_request_ids(mut self) -> Self {
         self.request_ids = false;
         self
     }
 
-    /// Limits a call, including its retries; 10 seconds by default.
+    /// Sets the timeout of a whole call, including its retries; 10 seconds by default.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
     }
 
-    /// Limits one attempt, 3 seconds by default: the client then tries another node. Asking for the leader gets a third
-    /// of that.
+    /// Sets the timeout of each attempt, after which the client tries another node; 3 seconds by default. A leader
+    /// lookup times out after a third of this time.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.settings.attempt_timeout = timeout;
         self
     }
 
-    /// Limits the random backoff before the first retry, 20 ms by default, and before any retry, 0.5 seconds.
+    /// Sets the maximum backoff before the first retry (20 ms by default), and the cap that it grows to on later
+    /// retries (0.5 s).
     pub fn pauses(mut self, first: Duration, longest: Duration) -> Self {
         (self.settings.first_pause, self.settings.longest_pause) = (first, longest);
         self
     }
 
-    /// Makes the client without asking a node; the first call does. Needs a runtime of tokio.
+    /// Creates the client without connecting; it connects on the first call. Requires a Tokio runtime.
     pub fn lazy(self) -> Result<Client, Error> {
         // This parses the certificates, and connects nothing.
         if let Err(cause) = self.transport.endpoint("localhost") {
@@ -154,7 +156,7 @@ impl IntoFuture for Connect {
     type Output = Result<Client, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Makes the client and calls a node, so that a wrong address or password shows early.
+    /// Creates the client and contacts a node, so that a wrong address or password is reported early.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.lazy()?;
@@ -168,7 +170,8 @@ impl IntoFuture for Connect {
 }
 
 impl Client {
-    /// Connects to a cluster, of which some addresses are enough: `host:port`, also several with commas between them.
+    /// Connects to a cluster, given the `host:port` addresses of one or more nodes. An item may also be a
+    /// comma-separated list of addresses.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), redan_client::Error> {
@@ -195,7 +198,8 @@ impl Client {
         Self { database: number, ..self.clone() }
     }
 
-    /// Returns a client with other time limits, as [`Connect`] has them, and with the same connections.
+    /// Returns a client with other timeouts and the same connections; see [`Connect::timeout`] and
+    /// [`Connect::attempt_timeout`].
     pub fn with_timeouts(&self, timeout: Duration, attempt_timeout: Duration) -> Self {
         Self { settings: Settings { timeout, attempt_timeout, ..self.settings }, ..self.clone() }
     }

@@ -98,7 +98,7 @@ impl Client {
         self.call(request, |response| response.value)
     }
 
-    /// Lists the fields that match a pattern with their values, as [`scan`](Self::scan) does with keys.
+    /// Lists the fields that match a Redis glob pattern, with their values, like HSCAN.
     pub fn hash_scan(&self, key: impl Into<Vec<u8>>, pattern: impl Into<Vec<u8>>) -> Pages<kv::HashScanRequest> {
         let (key, pattern) = (encoded(key), encoded(pattern));
         let request = kv::HashScanRequest { database: self.database, key, r#match: pattern, ..Default::default() };
@@ -107,14 +107,14 @@ impl Client {
 }
 
 impl<R, T> Call<kv::HashSetRequest, R, T> {
-    /// Sets the field only if it does not exist; pass exactly one.
+    /// Sets the field only if it does not exist. The call must have exactly one field.
     pub fn if_absent(mut self) -> Self {
         self.request.if_absent = true;
         self
     }
 }
 
-/// Lists. What is pushed and popped without naming an end makes a queue: in at the tail, out at the head.
+/// Lists. By default, values are pushed onto the tail and popped from the head, which makes a FIFO queue.
 impl Client {
     /// Pushes values onto the tail of a list, in order, and returns its new length.
     pub fn list_push(
@@ -127,7 +127,7 @@ impl Client {
         self.call(request, |response| response.length)
     }
 
-    /// Takes a value from the head of the first list that has any, and returns the key and what was taken.
+    /// Pops a value from the head of the first non-empty list, and returns the list's key and the popped values.
     pub fn list_pop(
         &self,
         keys: impl IntoIterator<Item = impl Into<Vec<u8>>>,
@@ -136,7 +136,7 @@ impl Client {
         self.call(request, |response| response.key.map(|key| (key, response.values)))
     }
 
-    /// Moves a value from the head of one list to the tail of another, or of the same, and returns it.
+    /// Moves a value from the head of one list to the tail of another, and returns it. The two may be the same list.
     pub fn list_move(
         &self,
         source: impl Into<Vec<u8>>,
@@ -165,7 +165,7 @@ impl Client {
         self.call(request, |response| response.length)
     }
 
-    /// Removes all values but those between two indexes, inclusive.
+    /// Keeps only the values from index start to stop, inclusive, like LTRIM.
     pub fn list_trim(&self, key: impl Into<Vec<u8>>, start: i64, stop: i64) -> Of<kv::ListTrimRequest, ()> {
         let request = kv::ListTrimRequest {
             database: self.database,
@@ -196,7 +196,8 @@ impl<R, T> Call<kv::ListPushRequest, R, T> {
 macro_rules! waits {
     ($($request:ident)*) => {$(
         impl<R, T> Call<kv::$request, R, T> {
-            /// Waits up to the given time if there is nothing. Such a call is not retried if its outcome is unknown.
+            /// Blocks for up to the given time if there is no element to pop, like BLPOP. A blocking call is not
+            /// retried if its outcome is unknown.
             pub fn wait(mut self, time: Duration) -> Self {
                 self.request.wait = Some(duration(time));
                 self.waits = time;
@@ -216,7 +217,7 @@ impl<R, T> Call<kv::ListPopRequest, R, T> {
         self
     }
 
-    /// Takes up to the given number of values.
+    /// Pops up to `count` values instead of one.
     pub fn count(mut self, count: u32) -> Self {
         self.request.count = count;
         self
@@ -275,14 +276,14 @@ impl Client {
         self.call(request, |response| response.members.into_iter().collect())
     }
 
-    /// Lists the members that match a pattern, as [`scan`](Self::scan) does with keys.
+    /// Lists the members that match a Redis glob pattern, like SSCAN.
     pub fn set_scan(&self, key: impl Into<Vec<u8>>, pattern: impl Into<Vec<u8>>) -> Pages<kv::SetScanRequest> {
         let (key, pattern) = (encoded(key), encoded(pattern));
         let request = kv::SetScanRequest { database: self.database, key, r#match: pattern, ..Default::default() };
         Pages::new(self, request)
     }
 
-    /// Takes up to `count` random members out of a set and returns them.
+    /// Removes and returns up to `count` random members of a set.
     pub fn set_pop(&self, key: impl Into<Vec<u8>>, count: u32) -> Of<kv::SetPopRequest, HashSet<Bytes>> {
         let request = kv::SetPopRequest { database: self.database, key: encoded(key), count, ..Default::default() };
         self.call(request, |response| response.members.into_iter().collect())
@@ -299,7 +300,7 @@ impl Client {
         Call { repetition: Repetition::Reads, ..call }
     }
 
-    /// Stores at a key what [`set_combine`](Self::set_combine) returns, and returns its number of members.
+    /// Stores the union, intersection or difference of sets at `destination`, and returns its number of members.
     pub fn set_store(
         &self,
         destination: impl Into<Vec<u8>>,

@@ -46,7 +46,7 @@ static READS: LazyLock<HashSet<&str>> = LazyLock::new(|| READ_COMMANDS.split_whi
 
 /// A command: its name, then its arguments.
 ///
-/// An array whose words all have the same type converts to one: `client.execute(["APPEND", "greeting", "!"])`.
+/// An array whose elements have the same type converts into a command: `client.execute(["APPEND", "greeting", "!"])`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
     pub(crate) args: Vec<Bytes>,
@@ -64,7 +64,7 @@ impl Command {
         self
     }
 
-    /// Adds a number as an argument, or anything else as its text.
+    /// Adds an argument that is formatted with `to_string`, such as a number.
     pub fn text(self, value: impl ToString) -> Self {
         self.arg(value.to_string())
     }
@@ -92,15 +92,15 @@ impl<I: IntoIterator<Item: Into<Vec<u8>>>> From<I> for Command {
     }
 }
 
-/// What a command replied.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Value {
-    /// Nothing: a key or member that does not exist.
+    /// A null reply, such as for a key or member that does not exist.
     Null,
-    /// A short word such as `OK`.
+    /// A status reply (simple string), such as `OK`.
     Status(String),
-    /// Bytes: the most common reply.
+    /// A bulk string.
     Bytes(Bytes),
     /// An integer.
     Integer(i64),
@@ -108,13 +108,13 @@ pub enum Value {
     Double(f64),
     /// A boolean.
     Boolean(bool),
-    /// Values in order.
+    /// An array.
     Array(Vec<Value>),
-    /// Values without order.
+    /// An unordered set.
     Set(Vec<Value>),
-    /// Pairs of values.
+    /// A map, as key-value pairs.
     Map(Vec<(Value, Value)>),
-    /// A part of a command that failed.
+    /// An error nested in a reply, such as one element of an array.
     Error(Error),
 }
 
@@ -124,7 +124,7 @@ impl Value {
         if let Self::Integer(number) = self { Some(*number) } else { None }
     }
 
-    /// Returns the bytes, if the reply has any.
+    /// Returns the bytes, if the reply is a bulk string.
     pub fn bytes(&self) -> Option<&Bytes> {
         if let Self::Bytes(bytes) = self { Some(bytes) } else { None }
     }

@@ -22,7 +22,7 @@ pub enum Error {
     Authentication(Box<Failure>),
     /// The changes that a watch needs to resume are no longer kept: the keys have to be read again.
     Compacted(Box<Failure>),
-    /// The lease has ended: others may have what was held by it.
+    /// The lease has expired or was revoked: its keys are deleted, and other clients may hold its locks.
     LeaseLost(Box<Failure>),
     /// Another lease holds the lock.
     LockHeld(Box<Failure>),
@@ -35,7 +35,7 @@ pub enum Error {
 /// The details of an error.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
-    /// The canonical status code, such as `Aborted`.
+    /// The gRPC status code, such as `Aborted`.
     pub code: Code,
     /// The reason, such as `WRONG_TYPE`; empty if the error is not from a node.
     pub reason: String,
@@ -55,7 +55,7 @@ impl Error {
         }
     }
 
-    /// Returns the canonical status code.
+    /// Returns the gRPC status code.
     pub fn code(&self) -> Code {
         self.failure().code
     }
@@ -152,7 +152,7 @@ impl Failure {
 }
 
 impl From<Status> for Error {
-    /// Reads the status of a call that was made with the stubs.
+    /// Converts the gRPC status of a call that was made with the generated stubs.
     fn from(status: Status) -> Self {
         Self::of_call("", &status)
     }

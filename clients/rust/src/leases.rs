@@ -33,9 +33,10 @@ use crate::{
 /// How long one call waits for a lock; a longer wait takes several calls.
 const LONGEST_WAIT: Duration = Duration::from_secs(86_400);
 
-/// A TTL that keys and locks share, renewed until this is closed or dropped: then they are gone.
+/// A TTL shared by keys and locks, renewed in the background. Closing or dropping the lease deletes its keys and
+/// releases its locks.
 ///
-/// If the program ends or loses its connection, they expire after the TTL.
+/// If the program exits or loses its connection, the lease expires after its TTL.
 #[must_use = "a lease ends when it is dropped"]
 #[derive(Debug)]
 pub struct Lease {
@@ -48,17 +49,17 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns its id, which `lease` of a write takes.
+    /// Returns the lease id. Pass it to `.lease(…)` of a write to attach the key to this lease.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Returns whether it has ended, or may have.
+    /// Returns whether the lease is lost: it has expired, or may have.
     pub fn is_lost(&self) -> bool {
         *self.ends.borrow() <= Instant::now()
     }
 
-    /// Waits until it is lost.
+    /// Waits until the lease is lost.
     pub async fn lost(&self) {
         let mut ends = self.ends.clone();
         while !self.is_lost() {
@@ -69,7 +70,8 @@ impl Lease {
         }
     }
 
-    /// Ends it, with its keys and locks. Returns [`Error::LeaseLost`] if it had ended before.
+    /// Revokes the lease, which deletes its keys and releases its locks. Returns [`Error::LeaseLost`] if it was already
+    /// lost.
     pub async fn close(self) -> Result<(), Error> {
         drop(self.open);
         self.task.await.unwrap_or_else(|error| Err(Error::lost(Code::Cancelled, error.to_string())))
@@ -123,8 +125,8 @@ async fn keep_alive(
 }
 
 impl Client {
-    /// Makes a lease that lives as long as what is returned, and `ttl` longer if the program is cut off: a second to 30
-    /// days.
+    /// Creates a lease and renews it until the returned [`Lease`] is closed or dropped. If the program exits or loses
+    /// its connection, the lease expires after `ttl`, which must be between 1 second and 30 days.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -148,14 +150,14 @@ impl Client {
         Ok(Lease { id, ends: until, open, task })
     }
 
-    /// Takes a lock, which only one program can hold at a time, and waits for it indefinitely.
+    /// Acquires a distributed lock. By default, it waits until the lock is free.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
     /// use std::time::Duration;
     ///
     /// let lock = client.lock("jobs").wait(Duration::from_secs(5)).await?;
-    /// // Whoever holds it after us has a greater token: the write is refused if the lock was lost.
+    /// // The next holder gets a greater token, so this write is skipped if the lock was lost.
     /// client.transaction().expect_lock("jobs", lock.token()).success(["SET", "next", "7"]).await?;
     /// lock.release().await?;
     /// # Ok(())
@@ -166,7 +168,7 @@ impl Client {
     }
 }
 
-/// How a lock is taken, which happens when this is awaited.
+/// The options for acquiring a lock; created by [`Client::lock`]. Await it to acquire the lock.
 #[must_use = "a lock is taken when this is awaited"]
 #[derive(Debug)]
 pub struct Locking {
@@ -177,13 +179,13 @@ pub struct Locking {
 }
 
 impl Locking {
-    /// Sets how long the lock outlives this program's connection; 10 seconds by default.
+    /// Sets how long the lock stays held after this program exits or loses its connection; 10 seconds by default.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Waits at most the given time: then the error is [`Error::LockHeld`].
+    /// Limits the wait for the lock. When it times out, the call fails with [`Error::LockHeld`].
     pub fn wait(mut self, time: Duration) -> Self {
         self.wait = Some(time);
         self
@@ -223,8 +225,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Returns the fencing token, which is greater than that of every earlier holder. A resource can reject a smaller
-    /// one, as [`expect_lock`](crate::Transaction::expect_lock) does.
+    /// Returns the fencing token, which is greater than that of every earlier holder. Send it with writes, so that
+    /// those of an earlier holder can be rejected; see [`expect_lock`](crate::Transaction::expect_lock).
     pub fn token(&self) -> u64 {
         self.token
     }
@@ -234,17 +236,17 @@ impl Lock {
         &self.lease
     }
 
-    /// Returns whether another program may hold it.
+    /// Returns whether the lock is lost: its lease has expired or may have, so another client may hold the lock.
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost()
     }
 
-    /// Waits until another program may hold it.
+    /// Waits until the lock is lost; see [`is_lost`](Self::is_lost).
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
 
-    /// Releases it. Returns [`Error::LeaseLost`] if it was lost before.
+    /// Releases the lock. Returns [`Error::LeaseLost`] if it was already lost.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await
     }
@@ -253,13 +255,13 @@ impl Lock {
 /// The state of a lease.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseInfo {
-    /// The time left unless it is renewed.
+    /// The time until the lease expires, unless it is renewed.
     pub remaining: Duration,
-    /// Its TTL after a renewal.
+    /// The full TTL, which each renewal restores.
     pub ttl: Duration,
-    /// Its keys.
+    /// The keys attached to the lease.
     pub keys: Vec<KeyPlace>,
-    /// Names of the locks that are held by it.
+    /// The names of the locks that the lease holds.
     pub locks: Vec<Bytes>,
 }
 
@@ -268,15 +270,15 @@ pub struct LeaseInfo {
 pub struct LockInfo {
     /// The lease that holds it; 0 if the lock is free.
     pub lease_id: u64,
-    /// The token of the holder; 0 if the lock is free.
+    /// The holder's fencing token; 0 if the lock is free.
     pub token: u64,
-    /// How many wait for it.
+    /// The number of clients waiting for the lock.
     pub waiting: u32,
 }
 
-/// Leases and locks by single calls, for who keeps leases alive in another way.
+/// Low-level lease and lock calls, for programs that renew their leases themselves.
 impl Client {
-    /// Makes a lease and returns its id and how long it lives.
+    /// Creates a lease and returns its id and TTL. The client does not renew it; call [`keep_alive`](Self::keep_alive).
     pub fn grant_lease(&self, ttl: Duration) -> Of<kv::LeaseGrantRequest, (u64, Duration)> {
         let request = kv::LeaseGrantRequest { ttl: Some(duration(ttl)), ..Default::default() };
         self.call(request, |response| (response.lease_id, time(response.ttl)))
@@ -287,7 +289,7 @@ impl Client {
         self.call(kv::LeaseKeepAliveRequest { lease_id }, |response| time(response.ttl))
     }
 
-    /// Ends a lease, with its keys and locks, and returns how many keys there were.
+    /// Revokes a lease, which deletes its keys and releases its locks. Returns the number of deleted keys.
     pub fn revoke_lease(&self, lease_id: u64) -> Of<kv::LeaseRevokeRequest, u64> {
         self.call(kv::LeaseRevokeRequest { lease_id, ..Default::default() }, |response| response.deleted)
     }
@@ -308,7 +310,7 @@ impl Client {
         Pages::new(self, kv::LeaseListRequest::default())
     }
 
-    /// Takes a lock for a lease and returns its token, or nothing if another lease holds it.
+    /// Acquires a lock with a lease and returns the fencing token, or `None` if another lease holds it.
     pub fn acquire_lock(&self, name: impl Into<Vec<u8>>, lease_id: u64) -> Of<kv::LockRequest, Option<u64>> {
         let request = kv::LockRequest { name: encoded(name), lease_id, wait: None };
         self.call(request, |response| response.acquired.then_some(response.token))
@@ -319,7 +321,7 @@ impl Client {
         self.call(kv::UnlockRequest { name: encoded(name), lease_id }, |response| response.released)
     }
 
-    /// Returns who holds a lock and how many wait for it.
+    /// Returns the holder of a lock and the number of waiting clients.
     pub fn get_lock(&self, name: impl Into<Vec<u8>>) -> Of<kv::LockGetRequest, LockInfo> {
         let request = kv::LockGetRequest { name: encoded(name), ..Default::default() };
         self.call(request, |response| LockInfo {

@@ -3,8 +3,8 @@
 //! It finds the leader, and retries what is safe: reads, requests that were not applied, and writes with an unknown
 //! outcome, because each write carries a request id and is applied only once.
 //!
-//! Keys and values are bytes: `&str`, `String`, `&[u8]`, `Vec<u8>` and [`Bytes`] are taken alike, and [`Bytes`]
-//! returned. A method returns a [`Call`], whose options are set before `.await` sends it.
+//! Keys and values are bytes: `&str`, `String`, `&[u8]`, `Vec<u8>` and [`Bytes`] are all accepted, and results are
+//! [`Bytes`]. A method returns a [`Call`], whose options are set before `.await` sends it.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), redan_client::Error> {

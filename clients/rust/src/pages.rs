@@ -22,9 +22,9 @@ use crate::{
 /// The server's own bound.
 const PAGE_ITEMS_MAX: usize = 10_000;
 
-/// A stream of all that a listing finds; set its options before taking the first item.
+/// A stream over a paginated result, which fetches pages as needed. Set its options before reading the first item.
 ///
-/// [`next`](Self::next) takes one. With `StreamExt` of futures or tokio-stream there is more.
+/// Call [`next`](Self::next) for each item, or use the `StreamExt` methods of `futures` or `tokio-stream`.
 #[must_use = "nothing is read before items are taken"]
 pub struct Pages<Q: Paged> {
     client: Client,
@@ -36,13 +36,13 @@ pub struct Pages<Q: Paged> {
 
 /// A request with a paginated result.
 pub trait Paged: Method + Read + Unpin {
-    /// What is listed.
+    /// The type of the items.
     type Item: Send + 'static;
 
-    /// Returns what a page has, and what to ask the next one with.
+    /// Returns the items of a page, and the token for the next page.
     fn page(response: Self::Response) -> (Vec<Self::Item>, String);
 
-    /// Returns the place of that token.
+    /// Returns a mutable reference to the request's page token.
     fn page_token(&mut self) -> &mut String;
 
     /// Limits the number of items.
@@ -65,12 +65,12 @@ impl<Q: Paged> Pages<Q> {
         self.having(|request| request.want(limit))
     }
 
-    /// Overrides the nodes' read mode.
+    /// Sets the consistency of the read, overriding the node's `read_mode` setting.
     pub fn read_mode(self, mode: ReadMode) -> Self {
         self.having(|request| *request.mode() = mode.into())
     }
 
-    /// Returns the next item; after an error there is none.
+    /// Returns the next item, or `None` at the end. The stream ends after an error.
     pub async fn next(&mut self) -> Option<Result<Q::Item, Error>> {
         StreamExt::next(self).await
     }

@@ -32,8 +32,8 @@ const MESSAGES_PER_STREAM: usize = 20;
 
 /// Commands that are sent together when this is awaited, which is by far the fastest way to send many.
 ///
-/// A pipeline is not atomic. Its commands run in order; one that the cluster refused or lost is sent again, and may then
-/// run after those behind it.
+/// A pipeline is not atomic. Its commands run in order, except that a retried command may run after the commands that
+/// follow it.
 #[must_use = "the commands are sent when this is awaited"]
 #[derive(Debug)]
 pub struct Pipeline {
@@ -89,18 +89,19 @@ impl Pipeline {
         self
     }
 
-    /// Overrides the nodes' read mode. This has no effect on a pipeline with writes.
+    /// Sets the consistency of the reads, overriding the node's `read_mode` setting. This has no effect on a pipeline
+    /// with writes.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         self.read_mode = mode;
         self
     }
 
-    /// Returns how many commands wait to be sent.
+    /// Returns the number of queued commands.
     pub fn len(&self) -> usize {
         self.queued.len()
     }
 
-    /// Returns whether there is none.
+    /// Returns whether no commands are queued.
     pub fn is_empty(&self) -> bool {
         self.queued.is_empty()
     }

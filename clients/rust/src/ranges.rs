@@ -13,7 +13,7 @@ use crate::{
     stubs::kv::{self, KeyRange, delete_range_request, range_request, watch_request},
 };
 
-/// Keys in byte order: a prefix, or a range such as `"a".."c"`, `"a"..` or `..`.
+/// Selects keys: one key, a prefix, or a range in byte order such as `"a".."c"`, `"a"..` or `..`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Keys(Which);
 
@@ -30,7 +30,7 @@ impl Keys {
         Self(Which::One(encoded(key)))
     }
 
-    /// All keys that begin so.
+    /// All keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Vec<u8>>) -> Self {
         Self(Which::Prefix(encoded(prefix)))
     }
@@ -107,12 +107,13 @@ impl<K: Into<Vec<u8>>> From<RangeInclusive<K>> for Keys {
 pub struct Swap {
     /// Whether the key was as expected, so that it was changed.
     pub swapped: bool,
-    /// The string that is there instead of the expected one, if there is one.
+    /// The key's current value if the swap failed; `None` if there is none, or if `swapped` is true.
     pub current: Option<Bytes>,
 }
 
 impl Client {
-    /// Lists keys in byte order, with their strings. A key that exists throughout the iteration is listed exactly once.
+    /// Lists keys in byte order, with the values of string keys. A key that exists throughout the iteration is listed
+    /// exactly once.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -131,8 +132,8 @@ impl Client {
         Pages::new(self, kv::RangeRequest { database: self.database, keys: Some(keys), ..Default::default() })
     }
 
-    /// Removes the keys of a range, of any type atomically and returns how many were removed. A range may have up to
-    /// 100,000 keys.
+    /// Atomically removes the keys in a range, whatever their type, and returns how many were removed. Without a limit,
+    /// the call fails if the range has more than 100,000 keys.
     pub fn delete_range(&self, keys: impl Into<Keys>) -> Of<kv::DeleteRangeRequest, u64> {
         use delete_range_request::Keys;
         let keys = keys.into().several().map_or_else(Keys::Range, Keys::Prefix);
@@ -140,8 +141,8 @@ impl Client {
         self.call(request, |response| response.deleted)
     }
 
-    /// Stores a string atomically if the key has the expected value. Expecting `None` means that the key must not
-    /// exist, and the value `None` removes it.
+    /// Stores a string atomically if the key has the expected value. If `expected` is `None`, the key must not exist.
+    /// If `value` is `None`, the key is deleted.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -167,12 +168,12 @@ impl Client {
 }
 
 impl Pages<kv::RangeRequest> {
-    /// Begins with the last key.
+    /// Returns the keys in descending order.
     pub fn reverse(self) -> Self {
         self.having(|request| request.reverse = true)
     }
 
-    /// Leaves out the strings.
+    /// Returns the keys without their values.
     pub fn keys_only(self) -> Self {
         self.having(|request| request.keys_only = true)
     }
@@ -184,7 +185,7 @@ impl Pages<kv::RangeRequest> {
 }
 
 impl<R, T> Call<kv::DeleteRangeRequest, R, T> {
-    /// Removes at most the given number of keys, from the start.
+    /// Removes only the first `limit` keys of the range.
     pub fn limit(mut self, limit: u32) -> Self {
         self.request.limit = limit;
         self

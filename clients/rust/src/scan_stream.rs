@@ -29,9 +29,10 @@ pub struct ScanStream {
 }
 
 impl Client {
-    /// Returns what [`scan`](Self::scan) returns, from one stream instead of a call for each page.
+    /// Like [`scan`](Self::scan), but uses one gRPC stream instead of a call per page.
     ///
-    /// A broken stream resumes on any node after its last response. The time limit of a call counts from such a break.
+    /// If the stream breaks, it resumes where it stopped, on any node. The call timeout limits only the time to resume,
+    /// not the whole scan.
     pub fn scan_stream(&self, pattern: impl Into<Vec<u8>>) -> ScanStream {
         let request = ScanStreamRequest { database: self.database, r#match: encoded(pattern), ..Default::default() };
         ScanStream { client: self.clone(), request, reading: None }
@@ -39,25 +40,25 @@ impl Client {
 }
 
 impl ScanStream {
-    /// Reads the strings too.
+    /// Also returns the values of string keys.
     pub fn with_values(mut self) -> Self {
         self.request.with_values = true;
         self
     }
 
-    /// Says about how many keys are looked at for one response.
+    /// Sets roughly how many keys to examine per response, like COUNT of SCAN.
     pub fn page_size(mut self, size: u32) -> Self {
         self.request.page_size = size;
         self
     }
 
-    /// Overrides the nodes' read mode.
+    /// Sets the consistency of the read, overriding the node's `read_mode` setting.
     pub fn read_mode(mut self, mode: ReadMode) -> Self {
         self.request.set_read_mode(mode);
         self
     }
 
-    /// Returns the next key; after an error there is none.
+    /// Returns the next key, or `None` at the end. The stream ends after an error.
     pub async fn next(&mut self) -> Option<Result<ScanEntry, Error>> {
         StreamExt::next(self).await
     }

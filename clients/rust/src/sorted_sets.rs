@@ -32,14 +32,14 @@ impl Members {
         Self(Within::Rank(RankRange { start, stop: Some(stop) }))
     }
 
-    /// Those with scores in a range, such as `1.0..=2.0`, `..5.0` or `..`.
+    /// The members with scores in a range, such as `1.0..=2.0`, `..5.0` or `..`.
     pub fn scores(range: impl RangeBounds<f64>) -> Self {
         let (min, min_excluded) = bound(range.start_bound().cloned());
         let (max, max_excluded) = bound(range.end_bound().cloned());
         Self(Within::Score(ScoreRange { min, max, min_excluded, max_excluded }))
     }
 
-    /// Those in a range of the order of bytes, such as `"a".."c"`, where all have the same score.
+    /// The members in a lexicographic range, such as `"a".."c"`. As with ZRANGEBYLEX, all must have the same score.
     pub fn texts<T: Into<Vec<u8>> + Clone>(range: impl RangeBounds<T>) -> Self {
         let (min, min_excluded) = bound(range.start_bound().cloned().map(encoded));
         let (max, max_excluded) = bound(range.end_bound().cloned().map(encoded));
@@ -143,7 +143,7 @@ impl Client {
         self.call(request, |response| response.rank)
     }
 
-    /// Returns the members of a range with their scores in order.
+    /// Returns the members in a range with their scores, ordered by score.
     pub fn sorted_set_range(
         &self,
         key: impl Into<Vec<u8>>,
@@ -160,14 +160,14 @@ impl Client {
         self.call(request, |response| response.entries)
     }
 
-    /// Returns how many members there are.
+    /// Returns the number of members of a sorted set.
     pub fn sorted_set_count(&self, key: impl Into<Vec<u8>>) -> Of<kv::SortedSetCountRequest, u64> {
         let request = kv::SortedSetCountRequest { database: self.database, key: encoded(key), ..Default::default() };
         self.call(request, |response| response.count)
     }
 
-    /// Takes the member with the lowest score out of the first sorted set that has any, and returns the key and what was
-    /// taken.
+    /// Pops the member with the lowest score from the first non-empty sorted set, and returns the set's key and the
+    /// popped members.
     pub fn sorted_set_pop(
         &self,
         keys: impl IntoIterator<Item = impl Into<Vec<u8>>>,
@@ -179,7 +179,7 @@ impl Client {
 }
 
 impl<R, T> Call<kv::SortedSetAddRequest, R, T> {
-    /// Sets the condition for each member.
+    /// Sets each member's score only if a condition holds, like NX, XX, GT and LT of ZADD.
     pub fn only(mut self, condition: ScoreCondition) -> Self {
         self.request.set_condition(condition);
         self
@@ -195,7 +195,7 @@ impl<R, T> Call<kv::SortedSetRankRequest, R, T> {
 }
 
 impl<R, T> Call<kv::SortedSetRangeRequest, R, T> {
-    /// Begins with the highest; ranks are counted from there too.
+    /// Returns the highest scores first. Rank 0 is then the highest score.
     pub fn reverse(mut self) -> Self {
         self.request.reverse = true;
         self
@@ -209,7 +209,7 @@ impl<R, T> Call<kv::SortedSetRangeRequest, R, T> {
 }
 
 impl<R, T> Call<kv::SortedSetCountRequest, R, T> {
-    /// Counts only those of a range by scores or texts.
+    /// Counts only the members in a score range or lexicographic range. A range of ranks is ignored.
     pub fn within(mut self, members: Members) -> Self {
         use sorted_set_count_request::Range;
         self.request.range = match members.0 {
@@ -222,13 +222,13 @@ impl<R, T> Call<kv::SortedSetCountRequest, R, T> {
 }
 
 impl<R, T> Call<kv::SortedSetPopRequest, R, T> {
-    /// Takes those with the highest scores.
+    /// Pops the members with the highest scores instead of the lowest.
     pub fn highest(mut self) -> Self {
         self.request.highest = true;
         self
     }
 
-    /// Takes up to the given number of members.
+    /// Pops up to `count` members instead of one.
     pub fn count(mut self, count: u32) -> Self {
         self.request.count = count;
         self

@@ -32,7 +32,7 @@ impl Client {
         self.call(request, |response| response.value)
     }
 
-    /// Stores a string and returns whether it was stored: not if a condition did not hold.
+    /// Stores a string and returns true, or false if a condition prevented the write.
     pub fn set(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Of<kv::SetRequest, bool> {
         self.call(self.set_request(key, value), |response| response.applied)
     }
@@ -200,7 +200,7 @@ expires!(SetRequest, set_request::Expiry);
 expires!(CompareAndSwapRequest, compare_and_swap_request::Expiry);
 
 impl<R, T> Call<kv::ExpireRequest, R, T> {
-    /// Sets a condition on the current expiry time.
+    /// Applies the change only if the key's current expiry time meets a condition, like NX, XX, GT and LT of EXPIRE.
     pub fn only(mut self, condition: ExpireCondition) -> Self {
         self.request.set_condition(condition);
         self
@@ -216,12 +216,12 @@ impl<R, T> Call<kv::MultiSetRequest, R, T> {
 }
 
 impl Pages<kv::ScanRequest> {
-    /// Reads the strings too.
+    /// Also returns the values of string keys.
     pub fn with_values(self) -> Self {
         self.having(|request| request.with_values = true)
     }
 
-    /// Says about how many keys are looked at in one call.
+    /// Sets roughly how many keys to examine per page, like COUNT of SCAN.
     pub fn page_size(self, size: u32) -> Self {
         self.having(|request| request.page_size = size)
     }

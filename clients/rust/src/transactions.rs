@@ -14,7 +14,8 @@ use crate::{
     stubs::kv::{self, Compare, CompareResult, TxnRequest, compare::Target},
 };
 
-/// Conditions on keys, and the commands to run if they hold or fail, which run when this is awaited, atomically.
+/// Atomically checks conditions on keys, then runs the `success` commands if all hold, and the `failure` commands
+/// otherwise. Await it to send it.
 ///
 /// ```no_run
 /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -41,7 +42,7 @@ pub struct Transaction {
 pub struct TransactionResult {
     /// Whether all conditions held, so that the commands for success ran, and not those for failure.
     pub succeeded: bool,
-    /// One for each command that ran, in order. If one failed, the others still ran.
+    /// One result for each command that ran, in order. If one failed, the others still ran.
     pub results: Vec<Result<Value, Error>>,
 }
 
@@ -54,32 +55,32 @@ impl Client {
 }
 
 impl Transaction {
-    /// Expects that this string is at a key.
+    /// Adds the condition that the string at a key equals `value`.
     pub fn expect_value(self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
         self.expect_compared(key, CompareResult::Unspecified, value)
     }
 
-    /// Expects that the string at a key differs from this one, or comes before or after it.
+    /// Adds a condition that compares the string at a key with `value` in byte order: not equal, greater or less.
     pub fn expect_compared(self, key: impl Into<Vec<u8>>, result: CompareResult, value: impl Into<Vec<u8>>) -> Self {
         self.expect(key, Target::Value(encoded(value)), result)
     }
 
-    /// Expects that a key exists, of any type, or that it does not.
+    /// Adds the condition that a key of any type exists, or that it does not.
     pub fn expect_exists(self, key: impl Into<Vec<u8>>, exists: bool) -> Self {
         self.expect(key, Target::Exists(exists), CompareResult::Unspecified)
     }
 
-    /// Expects that a key has not changed since this version was read.
+    /// Adds the condition that a key still has the given version.
     pub fn expect_version(self, key: impl Into<Vec<u8>>, version: u64) -> Self {
         self.expect(key, Target::Version(version), CompareResult::Unspecified)
     }
 
-    /// Expects that a key has another version than this one.
+    /// Adds the condition that a key's version differs from the given one.
     pub fn expect_other_version(self, key: impl Into<Vec<u8>>, version: u64) -> Self {
         self.expect(key, Target::Version(version), CompareResult::NotEqual)
     }
 
-    /// Expects that a lock is still held with this fencing token.
+    /// Adds the condition that a lock is still held with this fencing token.
     pub fn expect_lock(self, name: impl Into<Vec<u8>>, token: u64) -> Self {
         self.expect(name, Target::LockToken(token), CompareResult::Unspecified)
     }

@@ -9,16 +9,17 @@ use crate::{
     stubs::kv::{GetRequest, Versioning},
 };
 
-/// A key of any type at one moment.
+/// A key's version, type and content, read atomically.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Versioned {
-    /// It is 0 if the key does not exist. [`Transaction::expect_version`](crate::Transaction::expect_version) compares it.
+    /// The key's version, for [`Transaction::expect_version`](crate::Transaction::expect_version); 0 if the key does
+    /// not exist.
     pub version: u64,
     /// One of string, hash, list, set, zset, stream and none.
     pub r#type: String,
     /// The string, if the key holds one.
     pub value: Option<Bytes>,
-    /// All that a key of another type holds, as HGETALL, LRANGE and similar commands return it.
+    /// The whole content of a key that is not a string, as HGETALL, LRANGE and similar commands return it.
     pub collection: Option<Value>,
 }
 

@@ -29,7 +29,7 @@ use crate::{
 /// Without changes, a node sends an empty response every 10 seconds, unless another interval is requested.
 const PROGRESS: Duration = Duration::from_secs(10);
 
-/// What to watch; awaiting it begins.
+/// The options of a watch; created by [`Client::watch`]. Await it to start the watch.
 #[must_use = "a watch begins when it is awaited"]
 #[derive(Debug)]
 pub struct Watch {
@@ -38,9 +38,9 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches one key, a prefix or a range, from the moment on at which the call returns.
+    /// Subscribes to changes of one key, a prefix or a range.
     ///
-    /// To keep a copy, read the keys after that and apply the changes.
+    /// To keep a local copy of the keys, read them after the `.await` returns, then apply the changes.
     ///
     /// ```no_run
     /// # async fn example(client: redan_client::Client) -> Result<(), redan_client::Error> {
@@ -67,7 +67,7 @@ impl Watch {
         self
     }
 
-    /// Begins where another watch was, also one of another process.
+    /// Starts from a position that [`Changes::position`] returned, possibly in another process.
     pub fn from(mut self, position: WatchPosition) -> Self {
         self.request.start = Some(position);
         self
@@ -98,7 +98,7 @@ impl IntoFuture for Watch {
 
 /// A stream of changes. It ends only after [`Error::Compacted`]; after other errors the next call resumes it.
 ///
-/// [`next`](Self::next) takes one. With `StreamExt` of futures or tokio-stream there is more.
+/// Call [`next`](Self::next) for each item, or use the `StreamExt` methods of `futures` or `tokio-stream`.
 pub struct Changes {
     position: WatchPosition,
     steps: BoxStream<'static, Result<Step, Error>>,
@@ -120,7 +120,7 @@ fn steps(told: Result<WatchResponse, Error>) -> Vec<Result<Step, Error>> {
 }
 
 impl Changes {
-    /// Returns the next change, and waits for it. Dropping the wait loses nothing.
+    /// Waits for the next change and returns it. This is cancel safe: dropping the future loses no change.
     pub async fn next(&mut self) -> Option<Result<KeyChange, Error>> {
         StreamExt::next(self).await
     }

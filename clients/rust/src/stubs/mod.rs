@@ -1,7 +1,7 @@
 //! The generated code of the protobufs.
 //!
-//! On a channel of your own, `KvServiceClient` has every call, and does nothing by itself: it follows no leader and
-//! repeats nothing. [`Error`](crate::Error) is made of the status of such a call by `from`.
+//! With your own channel, `KvServiceClient` gives you every gRPC method, but without leader discovery or retries.
+//! Convert the status of a failed call to an [`Error`](crate::Error) with `Error::from`.
 #![allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]
 
 /// `redan.kv.v1`: keys, leases and locks.
@@ -9,7 +9,7 @@
 #[path = "redan.kv.v1.rs"]
 pub mod kv;
 
-/// `redan.cluster.v1`: the nodes and how they stand.
+/// `redan.cluster.v1`: cluster membership and status.
 #[rustfmt::skip]
 #[path = "redan.cluster.v1.rs"]
 pub mod cluster;

@@ -65,7 +65,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return hashGetMany(key, field).thenApply(found -> Optional.ofNullable(found.get(field)));
   }
 
-  /** Returns those of some fields that exist, with their values, read atomically. */
+  /** Returns the values of the given fields, read atomically. Missing fields are omitted. */
   public CompletableFuture<Map<String, V>> hashGetMany(String key, String... fields) {
     var request = HashGetRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
     return read(
@@ -136,7 +136,10 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashExpireMethod(), request, done -> done.getAppliedList());
   }
 
-  /** Returns the TTLs of the fields that exist, {@link Expiry#NEVER} if there is none. */
+  /**
+   * Returns the TTL of each field, or {@link Expiry#NEVER} for a field that does not expire.
+   * Missing fields are omitted.
+   */
   public CompletableFuture<Map<String, Duration>> hashTtl(String key, String... fields) {
     var request = HashTtlRequest.newBuilder().setKey(Text.encoded(key)).addAllFields(names(fields));
     return read(
@@ -160,7 +163,10 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return hashSetWithExpiry(HashSetWithExpiryRequest.newBuilder(), key, fields, expiry);
   }
 
-  /** Sets fields and their expiry time if none or all of them exist, and returns whether it did. */
+  /**
+   * Sets fields and their expiry time if a condition holds, and returns whether it did. With
+   * {@code IF_ABSENT} none of the fields may exist, and with {@code IF_PRESENT} all must.
+   */
   public CompletableFuture<Boolean> hashSetWithExpiry(
       String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
     var request = HashSetWithExpiryRequest.newBuilder().setCondition(condition.sent);
@@ -177,7 +183,10 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashSetWithExpiryMethod(), request, done -> done.getApplied());
   }
 
-  /** Returns the fields that exist, and sets their TTL, which may be {@link Expiry#NEVER}. */
+  /**
+   * Returns the values of the given fields that exist, and atomically sets their TTL.
+   * {@link Expiry#NEVER} removes their expiry times.
+   */
   public CompletableFuture<Map<String, V>> hashGetAndExpire(
       String key, Duration ttl, String... fields) {
     var request =
@@ -203,7 +212,10 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         response -> found(fields, response.getLookupsList()));
   }
 
-  /** Returns a page of the fields that match a pattern, as {@link #scan} does with keys. */
+  /**
+   * Returns a page of the fields that match a Redis glob pattern, with the same guarantees as
+   * {@link #scan}.
+   */
   public CompletableFuture<Page<Map.Entry<String, V>>> hashScan(
       String key, String match, String page) {
     var request =
@@ -234,7 +246,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         response -> response.getLength());
   }
 
-  /** Does the same if there is such a list; the length is 0 if not. */
+  /** Pushes values only if the list exists, and returns its new length, or 0 if it does not. */
   public CompletableFuture<Long> listPushIfPresent(String key, ListEnd end, List<V> values) {
     return write(
         KVServiceGrpc.getListPushMethod(),
@@ -249,12 +261,12 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         .addAllValues(values.stream().map(this::encoded).toList());
   }
 
-  /** Takes the value at the head of a list, if there is one. */
+  /** Removes and returns the value at the head of a list, if there is one. */
   public CompletableFuture<Optional<V>> listPop(String key) {
     return listPop(key, ListEnd.HEAD, 1).thenApply(values -> values.stream().findFirst());
   }
 
-  /** Takes up to the given number of values from an end of a list. */
+  /** Removes and returns up to {@code count} values from one end of a list. */
   public CompletableFuture<List<V>> listPop(String key, ListEnd end, int count) {
     var request =
         ListPopRequest.newBuilder().addKeys(Text.encoded(key)).setEnd(end.sent).setCount(count);
@@ -265,14 +277,14 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
   }
 
   /**
-   * Takes the value at the head of the first list that has any, and waits for one if there is none.
-   * Such a call is not retried if its outcome is unknown.
+   * Pops the value at the head of the first non-empty list. If all are empty, it blocks for up to
+   * {@code wait}, like BLPOP. The call is not retried if its outcome is unknown.
    */
   public CompletableFuture<Optional<Taken<V>>> listWait(Duration wait, String... keys) {
     return listWait(wait, ListEnd.HEAD, keys);
   }
 
-  /** Does the same at an end of the lists. */
+  /** Like {@link #listWait(Duration, String...)}, but pops from the given end. */
   public CompletableFuture<Optional<Taken<V>>> listWait(
       Duration wait, ListEnd end, String... keys) {
     var request = ListPopRequest.newBuilder().addAllKeys(names(keys)).setEnd(end.sent);
@@ -295,8 +307,8 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
   }
 
   /**
-   * Moves a value from an end of a list to an end of another, or of the same, and returns it, if
-   * there was one.
+   * Moves a value between the given ends of two lists, like LMOVE, and returns it; empty if the
+   * source is empty. The two may be the same list.
    */
   public CompletableFuture<Optional<V>> listMove(
       String source, ListEnd from, String destination, ListEnd to) {
@@ -304,7 +316,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
         KVServiceGrpc.getListMoveMethod(), moveRequest(source, from, destination, to), this::moved);
   }
 
-  /** Does the same, and waits for a value as {@link #listWait} does. */
+  /** Like {@link #listMove}, but blocks as {@link #listWait} does if the source is empty. */
   public CompletableFuture<Optional<V>> listMoveWait(
       Duration wait, String source, ListEnd from, String destination, ListEnd to) {
     return waiting(
@@ -344,7 +356,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return read(KVServiceGrpc.getListLengthMethod(), request, response -> response.getLength());
   }
 
-  /** Removes all values but those between two indexes, inclusive. */
+  /** Keeps only the values from index start to stop, inclusive, like LTRIM. */
   public CompletableFuture<Void> listTrim(String key, long start, long stop) {
     var request =
         ListTrimRequest.newBuilder().setKey(Text.encoded(key)).setStart(start).setStop(stop);

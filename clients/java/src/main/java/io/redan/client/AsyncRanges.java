@@ -19,8 +19,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Returns a page of keys in byte order; the limit is that of a page. A key that exists from the
-   * first page to the last is returned exactly once.
+   * Returns a page of keys in byte order. The range's limit applies to each page. A key that exists
+   * from the first page to the last is returned exactly once.
    */
   public CompletableFuture<Page<RangeEntry<V>>> range(KeyRange keys, String page) {
     var request = RangeRequest.newBuilder().setPageToken(page);
@@ -43,8 +43,8 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
   }
 
   /**
-   * Removes keys atomically and returns how many were removed. Without a limit, a range may have up
-   * to 100,000 keys.
+   * Removes keys atomically and returns how many were removed. Without a limit, the call fails if
+   * the range has more than 100,000 keys.
    */
   public CompletableFuture<Long> deleteRange(KeyRange keys) {
     var request = DeleteRangeRequest.newBuilder();
@@ -112,7 +112,7 @@ abstract class AsyncRanges<V> extends AsyncSets<V> {
         response -> new Page<>(response.getLeaseIdsList(), response.getNextPageToken()));
   }
 
-  /** Returns who holds a lock, and how many wait for it. */
+  /** Returns the holder of a lock and the number of waiting clients. */
   public CompletableFuture<LockInfo> getLock(String name) {
     var request = LockGetRequest.newBuilder().setName(Text.encoded(name));
     return read(

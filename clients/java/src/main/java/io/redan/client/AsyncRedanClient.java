@@ -4,9 +4,9 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * The asynchronous client: each method returns at once, and no thread waits for the answer. A
- * future that fails does so with a {@link RedanException}; one that is cancelled ends its call. It
- * is created by {@link RedanClient#async} and shares the connections of that client.
+ * The asynchronous client: each method returns a future without blocking. Futures fail with a
+ * {@link RedanException}, and cancelling a future cancels its call. The client is created by
+ * {@link RedanClient#async} and shares the connections of that client.
  *
  * @param <V> type of the values
  */
@@ -22,24 +22,25 @@ public final class AsyncRedanClient<V> extends AsyncRanges<V> {
   }
 
   /**
-   * Creates a lease and renews it until it is closed. If this program ends or loses its connection,
-   * the lease expires after the time to live, a second to 30 days, with its keys and locks.
+   * Creates a lease and renews it until it is closed. If this program exits or loses its
+   * connection, the lease expires after {@code ttl}, which deletes its keys and releases its locks.
+   * The TTL must be between 1 second and 30 days.
    */
   public CompletableFuture<Lease> lease(Duration ttl) {
     return Lease.grant(this, ttl);
   }
 
   /**
-   * Takes a lock that only one program can hold at a time, and waits for it indefinitely. If this
-   * program ends or loses its connection, the lock is released after the time to live.
+   * Acquires a distributed lock, waiting until it is free. If this program ends or loses its
+   * connection, the lock is released after the time to live.
    */
   public CompletableFuture<Lock> lock(String name, Duration ttl) {
     return Lock.take(lease(ttl), lease -> lease.lockAsync(name));
   }
 
   /**
-   * Does the same, and waits at most the given time; {@link LockHeldException} says that another
-   * lease held the lock for the whole wait.
+   * Like {@link #lock(String, Duration)}, but fails with {@link LockHeldException} if another lease
+   * still holds the lock after {@code wait}.
    */
   public CompletableFuture<Lock> lock(String name, Duration ttl, Duration wait) {
     return Lock.take(lease(ttl), lease -> lease.lockAsync(name, wait));

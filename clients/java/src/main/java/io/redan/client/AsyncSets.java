@@ -51,7 +51,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return write(KVServiceGrpc.getSetRemoveMethod(), request, response -> response.getRemoved());
   }
 
-  /** Returns those of some members that are in a set. */
+  /** Returns which of the given members are in the set. */
   public CompletableFuture<Set<String>> setContains(String key, String... members) {
     var request =
         SetContainsRequest.newBuilder().setKey(Text.encoded(key)).addAllMembers(names(members));
@@ -84,7 +84,10 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return members;
   }
 
-  /** Returns a page of the members that match a pattern, as {@link #scan} does with keys. */
+  /**
+   * Returns a page of the members that match a Redis glob pattern, with the same guarantees as
+   * {@link #scan}.
+   */
   public CompletableFuture<Page<String>> setScan(String key, String match, String page) {
     var request =
         SetScanRequest.newBuilder()
@@ -100,7 +103,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
                 response.getNextPageToken()));
   }
 
-  /** Takes up to the given number of random members out of a set. */
+  /** Removes and returns up to {@code count} random members of a set. */
   public CompletableFuture<Set<String>> setPop(String key, int count) {
     var request = SetPopRequest.newBuilder().setKey(Text.encoded(key)).setCount(count);
     return write(
@@ -131,7 +134,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return write(KVServiceGrpc.getSetCombineMethod(), request, response -> response.getCount());
   }
 
-  /** Sets the score of a member, and returns whether that has changed anything. */
+  /** Sets the score of a member, and returns whether the member was added or its score changed. */
   public CompletableFuture<Boolean> sortedSetAdd(String key, String member, double score) {
     return sortedSetAdd(key, Map.of(member, score), ScoreCondition.ALWAYS)
         .thenApply(changed -> changed == 1);
@@ -171,7 +174,10 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         KVServiceGrpc.getSortedSetRemoveMethod(), request, response -> response.getRemoved());
   }
 
-  /** Removes the members in a range, which must not be all, and returns how many were removed. */
+  /**
+   * Removes the members in a range and returns how many were removed. {@link Members#ALL} is not
+   * allowed.
+   */
   public CompletableFuture<Long> sortedSetRemove(String key, Members which) {
     var request = SortedSetRemoveRequest.newBuilder().setKey(Text.encoded(key));
     which.applyTo(request);
@@ -179,7 +185,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         KVServiceGrpc.getSortedSetRemoveMethod(), request, response -> response.getRemoved());
   }
 
-  /** Returns those of some members that are there, with their scores. */
+  /** Returns the scores of the given members. Missing members are omitted. */
   public CompletableFuture<Map<String, Double>> sortedSetScore(String key, String... members) {
     var request =
         SortedSetScoreRequest.newBuilder().setKey(Text.encoded(key)).addAllMembers(names(members));
@@ -215,7 +221,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
             response.hasRank() ? OptionalLong.of(response.getRank()) : OptionalLong.empty());
   }
 
-  /** Returns members in order. */
+  /** Returns the selected members with their scores, ordered by score. */
   public CompletableFuture<List<Scored>> sortedSetRange(String key, Members which) {
     var request = SortedSetRangeRequest.newBuilder().setKey(Text.encoded(key));
     which.applyTo(request);
@@ -231,14 +237,14 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
         .toList();
   }
 
-  /** Returns how many members there are, or how many in a range by score or text. */
+  /** Returns the number of selected members: all, or those in a score or lexicographic range. */
   public CompletableFuture<Long> sortedSetCount(String key, Members which) {
     var request = SortedSetCountRequest.newBuilder().setKey(Text.encoded(key));
     which.applyTo(request);
     return read(KVServiceGrpc.getSortedSetCountMethod(), request, response -> response.getCount());
   }
 
-  /** Takes up to the given number of members with the lowest scores, or the highest. */
+  /** Removes and returns up to {@code count} members with the lowest or highest scores. */
   public CompletableFuture<List<Scored>> sortedSetPop(String key, boolean highest, int count) {
     var request =
         SortedSetPopRequest.newBuilder()
@@ -252,8 +258,8 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
   }
 
   /**
-   * Takes a member from the first sorted set that has any, and waits for one as {@link #listWait}
-   * does.
+   * Pops the member with the lowest or highest score from the first non-empty sorted set. If all
+   * are empty, it blocks as {@link #listWait} does.
    */
   public CompletableFuture<Optional<Taken<Scored>>> sortedSetWait(
       Duration wait, boolean highest, String... keys) {

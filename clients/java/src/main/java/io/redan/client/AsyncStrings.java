@@ -67,7 +67,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return GetRequest.newBuilder().setKey(Text.encoded(key)).setVersioning(versioning);
   }
 
-  /** Stores a string and returns whether it was stored: not if a condition did not hold. */
+  /** Stores a string and returns true, or false if a condition prevented the write. */
   public CompletableFuture<Boolean> set(String key, V value, SetOption... options) {
     return write(
         KVServiceGrpc.getSetMethod(),
@@ -98,7 +98,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return request;
   }
 
-  /** Removes keys, of any type atomically and returns how many were removed. */
+  /** Removes keys of any type atomically and returns how many were removed. */
   public CompletableFuture<Long> delete(String... keys) {
     var request = DeleteRequest.newBuilder().addAllKeys(names(keys));
     return write(KVServiceGrpc.getDeleteMethod(), request, response -> response.getDeleted());
@@ -140,8 +140,8 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
   }
 
   /**
-   * Returns the TTL of a key, {@link Expiry#NEVER} if there is none; empty if the key does not
-   * exist.
+   * Returns the TTL of a key, or {@link Expiry#NEVER} if it does not expire; empty if the key does
+   * not exist.
    */
   public CompletableFuture<Optional<Duration>> ttl(String key) {
     var request = TtlRequest.newBuilder().setKey(Text.encoded(key));
@@ -157,8 +157,8 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
   }
 
   /**
-   * Returns those of some keys that hold strings, with these, in the order asked for and read
-   * atomically.
+   * Returns the values of the given keys in the given order, read atomically. Keys that are missing
+   * or do not hold a string are omitted.
    */
   public CompletableFuture<Map<String, V>> getMany(String... keys) {
     var request = MultiGetRequest.newBuilder().addAllKeys(names(keys));
@@ -199,8 +199,8 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
   }
 
   /**
-   * Returns a page of the keys that match a Redis glob pattern, all with an empty one. A key that
-   * exists from the first page to the last is returned at least once.
+   * Returns a page of the keys that match a Redis glob pattern; an empty pattern matches all. A key
+   * that exists from the first page to the last is returned at least once.
    */
   public CompletableFuture<Page<String>> scan(String match, String page) {
     var request = ScanRequest.newBuilder().setMatch(Text.encoded(match)).setPageToken(page);
@@ -215,7 +215,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
                 response.getNextPageToken()));
   }
 
-  /** Returns a page of keys with the strings at them, as {@link #scan} does. */
+  /** Like {@link #scan}, but also returns the values of string keys. */
   public CompletableFuture<Page<Entry<V>>> scanWithValues(String match, String page) {
     var request =
         ScanRequest.newBuilder()

@@ -19,7 +19,7 @@ import java.util.TreeSet;
  * One that once had an unknown outcome is never reported as "not applied", even if a retry is
  * refused.
  *
- * <p>Leaves to the caller: streams, clock. It is used by one thread at a time.
+ * <p>Leaves to the caller: streams, clock. It is not thread-safe.
  */
 final class Batches {
   /** Where the server's own cost of a message no longer shows; it takes 10,000. */

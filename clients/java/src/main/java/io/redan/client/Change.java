@@ -6,15 +6,15 @@ import java.util.Optional;
  * One change of a key.
  *
  * @param kind how the key has changed
- * @param event what was done, by the names of Redis's keyspace events, such as {@code set}, {@code
- *     hset} or {@code expired}
- * @param key the key; empty if all keys changed
- * @param type type of what the key holds now, such as {@code string}; empty if it is gone
- * @param value the string that the key holds now; empty for other types, and for more than 1 MiB,
- *     which {@code get} reads
- * @param previousType type of what it held before, if asked for; empty if there was no key
- * @param previous the string that it held before, if asked for; empty as {@code value} is
- * @param position where in the history it stands
+ * @param event the name of the equivalent Redis keyspace event, such as {@code set}, {@code hset}
+ *     or {@code expired}
+ * @param key the changed key; empty if the database was flushed or swapped
+ * @param type the key's new type, such as {@code string}; empty if the key was deleted
+ * @param value the new value of a string key; empty for other types, and for values over 1 MiB:
+ *     read those with {@code get}
+ * @param previousType the key's previous type, if requested; empty if the key did not exist
+ * @param previous the key's previous value, if requested; empty in the same cases as {@code value}
+ * @param position the position of this change in the change history
  */
 public record Change<V>(
     ChangeKind kind,

@@ -4,11 +4,11 @@ package io.redan.client;
 public enum ChangeKind {
   /** The key was created or changed. */
   STORED,
-  /** The key is gone. */
+  /** The key was deleted. */
   REMOVED,
-  /** All keys of the database are gone. */
+  /** All keys of the database were deleted (FLUSHDB, FLUSHALL). */
   FLUSHED,
-  /** The database has the keys of another one, which have to be read again. */
+  /** The database was swapped with another one (SWAPDB), so read its keys again. */
   SWAPPED;
 
   static ChangeKind of(io.redan.kv.v1.ChangeKind told) {

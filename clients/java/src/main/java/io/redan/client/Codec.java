@@ -4,7 +4,7 @@ import com.google.protobuf.ByteString;
 import java.util.function.Function;
 
 /**
- * Turns values into bytes and back: text, bytes, or a program's own objects.
+ * Converts values to and from the bytes that are stored. Implement it to store your own types.
  *
  * @param <V> type of the values
  */
@@ -15,16 +15,16 @@ public interface Codec<V> {
    */
   Codec<String> TEXT = of(Text::encoded, Text::decoded);
 
-  /** Bytes as they are. */
+  /** Raw bytes, without conversion. */
   Codec<byte[]> BYTES = of(ByteString::copyFrom, ByteString::toByteArray);
 
   /** Returns the bytes of a value. */
   ByteString encode(V value);
 
-  /** Returns the value that some bytes stand for. */
+  /** Decodes a value from its bytes. */
   V decode(ByteString bytes);
 
-  /** Returns the codec of two functions. */
+  /** Creates a codec from an encoding function and a decoding function. */
   static <V> Codec<V> of(Function<V, ByteString> encode, Function<ByteString, V> decode) {
     return new Codec<>() {
       @Override

@@ -31,7 +31,7 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashGet(key, field));
   }
 
-  /** Returns those of some fields that exist, with their values, read atomically. */
+  /** Returns the values of the given fields, read atomically. Missing fields are omitted. */
   public Map<String, V> hashGetMany(String key, String... fields) {
     return Waiting.on(async.hashGetMany(key, fields));
   }
@@ -70,7 +70,10 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashPersist(key, fields));
   }
 
-  /** Returns the TTLs of the fields that exist, {@link Expiry#NEVER} if there is none. */
+  /**
+   * Returns the TTL of each field, or {@link Expiry#NEVER} for a field that does not expire.
+   * Missing fields are omitted.
+   */
   public Map<String, Duration> hashTtl(String key, String... fields) {
     return Waiting.on(async.hashTtl(key, fields));
   }
@@ -80,13 +83,19 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashSetWithExpiry(key, fields, expiry));
   }
 
-  /** Sets fields and their expiry time if none or all of them exist, and returns whether it did. */
+  /**
+   * Sets fields and their expiry time if a condition holds, and returns whether it did. With
+   * {@code IF_ABSENT} none of the fields may exist, and with {@code IF_PRESENT} all must.
+   */
   public boolean hashSetWithExpiry(
       String key, Map<String, V> fields, Expiry expiry, SetCondition condition) {
     return Waiting.on(async.hashSetWithExpiry(key, fields, expiry, condition));
   }
 
-  /** Returns the fields that exist, and sets their TTL, which may be {@link Expiry#NEVER}. */
+  /**
+   * Returns the values of the given fields that exist, and atomically sets their TTL.
+   * {@link Expiry#NEVER} removes their expiry times.
+   */
   public Map<String, V> hashGetAndExpire(String key, Duration ttl, String... fields) {
     return Waiting.on(async.hashGetAndExpire(key, ttl, fields));
   }
@@ -96,7 +105,9 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashGetAndDelete(key, fields));
   }
 
-  /** Returns the fields that match a pattern, as {@link #scan} does with keys. */
+  /**
+   * Returns the fields that match a Redis glob pattern, with the same guarantees as {@link #scan}.
+   */
   public Pages<Map.Entry<String, V>> hashScan(String key, String match) {
     return new Pages<>(page -> async.hashScan(key, match, page));
   }
@@ -111,30 +122,30 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.listPush(key, end, values));
   }
 
-  /** Does the same if there is such a list; the length is 0 if not. */
+  /** Pushes values only if the list exists, and returns its new length, or 0 if it does not. */
   public long listPushIfPresent(String key, ListEnd end, List<V> values) {
     return Waiting.on(async.listPushIfPresent(key, end, values));
   }
 
-  /** Takes the value at the head of a list, if there is one. */
+  /** Removes and returns the value at the head of a list, if there is one. */
   public Optional<V> listPop(String key) {
     return Waiting.on(async.listPop(key));
   }
 
-  /** Takes up to the given number of values from an end of a list. */
+  /** Removes and returns up to {@code count} values from one end of a list. */
   public List<V> listPop(String key, ListEnd end, int count) {
     return Waiting.on(async.listPop(key, end, count));
   }
 
   /**
-   * Takes the value at the head of the first list that has any, and waits for one if there is none.
-   * Such a call is not retried if its outcome is unknown.
+   * Pops the value at the head of the first non-empty list. If all are empty, it blocks for up to
+   * {@code wait}, like BLPOP. The call is not retried if its outcome is unknown.
    */
   public Optional<Taken<V>> listWait(Duration wait, String... keys) {
     return Waiting.on(async.listWait(wait, keys));
   }
 
-  /** Does the same at an end of the lists. */
+  /** Like {@link #listWait(Duration, String...)}, but pops from the given end. */
   public Optional<Taken<V>> listWait(Duration wait, ListEnd end, String... keys) {
     return Waiting.on(async.listWait(wait, end, keys));
   }
@@ -147,14 +158,14 @@ abstract class Collections<V> extends Strings<V> {
   }
 
   /**
-   * Moves a value from an end of a list to an end of another, or of the same, and returns it, if
-   * there was one.
+   * Moves a value between the given ends of two lists, like LMOVE, and returns it; empty if the
+   * source is empty. The two may be the same list.
    */
   public Optional<V> listMove(String source, ListEnd from, String destination, ListEnd to) {
     return Waiting.on(async.listMove(source, from, destination, to));
   }
 
-  /** Does the same, and waits for a value as {@link #listWait} does. */
+  /** Like {@link #listMove}, but blocks as {@link #listWait} does if the source is empty. */
   public Optional<V> listMoveWait(
       Duration wait, String source, ListEnd from, String destination, ListEnd to) {
     return Waiting.on(async.listMoveWait(wait, source, from, destination, to));
@@ -170,7 +181,7 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.listLength(key));
   }
 
-  /** Removes all values but those between two indexes, inclusive. */
+  /** Keeps only the values from index start to stop, inclusive, like LTRIM. */
   public void listTrim(String key, long start, long stop) {
     Waiting.on(async.listTrim(key, start, stop));
   }

@@ -2,15 +2,15 @@ package io.redan.client;
 
 import io.redan.kv.v1.CompareResult;
 
-/** How the string at a key must compare with another one. */
+/** The operator of a transaction's condition on a string. */
 public enum Comparison {
-  /** Both are the same. */
+  /** The key's value equals the given one. */
   EQUAL(CompareResult.COMPARE_RESULT_UNSPECIFIED),
-  /** The string at the key is another one, or there is none. */
+  /** The key's value differs from the given one, or the key holds no string. */
   NOT_EQUAL(CompareResult.COMPARE_RESULT_NOT_EQUAL),
-  /** The string at the key comes later in byte order. */
+  /** The key's value sorts after the given one in byte order. */
   GREATER(CompareResult.COMPARE_RESULT_GREATER),
-  /** The string at the key comes earlier in byte order. */
+  /** The key's value sorts before the given one in byte order. */
   LESS(CompareResult.COMPARE_RESULT_LESS);
 
   final CompareResult sent;

@@ -2,7 +2,7 @@ package io.redan.client;
 
 /** The condition for setting a key's expiry time. */
 public enum ExpireCondition {
-  /** Nothing. */
+  /** No condition. */
   ALWAYS(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_UNSPECIFIED),
   /** The key has no expiry time. */
   IF_NONE(io.redan.kv.v1.ExpireCondition.EXPIRE_CONDITION_IF_NONE),

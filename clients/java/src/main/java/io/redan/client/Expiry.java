@@ -5,7 +5,10 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 
-/** When a key expires. Without one it does not, and an earlier expiry time is removed. */
+/**
+ * When a key expires. A key that is stored without an Expiry does not expire, and loses any
+ * previous expiry time.
+ */
 public final class Expiry implements SetOption {
   /** Keeps the current expiry time of the key. */
   public static final Expiry KEEP = new Expiry("keep_ttl", true, List.of("KEEPTTL"));

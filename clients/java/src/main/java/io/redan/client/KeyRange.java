@@ -22,17 +22,17 @@ public record KeyRange(
     return new KeyRange("key", Text.encoded(key), false, false, 0);
   }
 
-  /** All keys that begin so. */
+  /** All keys that start with the prefix. */
   public static KeyRange prefix(String prefix) {
     return new KeyRange("prefix", Text.encoded(prefix), false, false, 0);
   }
 
-  /** The keys from the first one up to the end, exclusive. */
+  /** The keys from {@code first}, inclusive, to {@code end}, exclusive. */
   public static KeyRange between(String first, String end) {
     return range(Text.encoded(first), Text.encoded(end));
   }
 
-  /** The keys from the first one on. */
+  /** The keys from {@code first}, inclusive, with no upper bound. */
   public static KeyRange from(String first) {
     return range(Text.encoded(first), ByteString.EMPTY);
   }
@@ -42,12 +42,12 @@ public record KeyRange(
     return new KeyRange("range", range, false, false, 0);
   }
 
-  /** Begins with the last key. */
+  /** Returns the keys in descending order. */
   public KeyRange reversed() {
     return new KeyRange(field, value, true, isOfKeysOnly, limit);
   }
 
-  /** Leaves out the strings at the keys. */
+  /** Returns the keys without their values. */
   public KeyRange keysOnly() {
     return new KeyRange(field, value, isReversed, true, limit);
   }

@@ -13,12 +13,12 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * A TTL that keys and locks share, renewed for as long as the program runs. It is created by {@link
- * RedanClient#lease}.
+ * A TTL shared by keys and locks, renewed in the background until it is closed. It is created by
+ * {@link RedanClient#lease}.
  *
- * <p>It is reported as lost no later than the cluster lets it end, provided that this machine's
- * clock runs at the right rate. To be safe against a pause of this program too, check the fencing
- * token of a lock.
+ * <p>A loss is reported no later than the lease expires in the cluster, provided that this
+ * machine's clock runs at the right rate. A paused program can notice it too late, so also check a
+ * lock's fencing token.
  */
 public final class Lease implements AutoCloseable {
   /** How long one call waits for a lock; a longer wait takes several calls. */
@@ -71,26 +71,27 @@ public final class Lease implements AutoCloseable {
     return result;
   }
 
-  /** Returns its id. */
+  /** Returns the lease id. */
   public long id() {
     return id;
   }
 
-  /** Returns whether it has ended, or may have, before it was closed. */
+  /** Returns whether the lease is lost: it has expired, or may have, before being closed. */
   public boolean isLost() {
     return lost.isDone() || (!isClosed && System.nanoTime() - ends >= 0);
   }
 
   /**
-   * Returns a future that is complete once the lease was lost, and never if it is closed before.
+   * Returns a future that completes when the lease is lost. It never completes if the lease is
+   * closed first.
    */
   public CompletableFuture<Void> lost() {
     return lost.copy();
   }
 
   /**
-   * Ends the lease, with its keys and locks. If the cluster cannot be reached, the lease expires by
-   * itself.
+   * Revokes the lease, which deletes its keys and releases its locks. If the cluster cannot be
+   * reached, the lease expires by itself. Throws {@link LeaseLostException} if it was already lost.
    */
   @Override
   public void close() {
@@ -98,8 +99,8 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Does the same without waiting. It fails with {@link LeaseLostException} if the lease had ended
-   * before.
+   * Like {@link #close}, but does not block. The future fails with {@link LeaseLostException} if
+   * the lease was already lost.
    */
   public CompletableFuture<Void> closeAsync() {
     if (isLost()) {
@@ -176,18 +177,18 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Takes a lock, and waits for it indefinitely. Returns the token, which is greater than that of
-   * every earlier holder. The lock is held until {@link #unlock} or the end of the lease; perhaps
-   * also after a call that was interrupted.
+   * Acquires a lock with this lease, blocking until the lock is free. Returns the fencing token,
+   * which is greater than that of every earlier holder. The lock is held until {@link #unlock} or
+   * the end of the lease. A call that is interrupted may still have acquired the lock.
    */
   public long lock(String name) {
     return Waiting.on(lockAsync(name));
   }
 
   /**
-   * Does the same, and waits at most the given time.
+   * Like {@link #lock(String)}, but blocks for at most {@code wait}.
    *
-   * @throws LockHeldException if another lease held the lock for the whole wait
+   * @throws LockHeldException if another lease still holds the lock after that time
    */
   public long lock(String name, Duration wait) {
     return Waiting.on(lockAsync(name, wait));

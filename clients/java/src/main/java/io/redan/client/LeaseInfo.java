@@ -6,8 +6,8 @@ import java.util.List;
 /**
  * The state of a lease.
  *
- * @param remaining the time left unless it is renewed
- * @param ttl its TTL after a renewal
+ * @param remaining the time until the lease expires, unless it is renewed
+ * @param ttl the full TTL, which each renewal restores
  * @param keys the keys of the client's database that are attached to it
  * @param locks names of the locks that it holds
  */

@@ -3,7 +3,9 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** A lease has ended: its keys are gone, and others may hold its locks. */
+/**
+ * The lease has expired or was revoked: its keys are deleted, and other clients may hold its locks.
+ */
 public final class LeaseLostException extends RequestException {
   private static final long serialVersionUID = 1;
 

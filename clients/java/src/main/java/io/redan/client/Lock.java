@@ -4,7 +4,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
- * A lock with a lease of its own, which only one program can hold at a time. It is created by
+ * An acquired distributed lock, held by a lease that was created for it. It is created by
  * {@link RedanClient#lock}.
  */
 public final class Lock implements AutoCloseable {
@@ -48,8 +48,8 @@ public final class Lock implements AutoCloseable {
   }
 
   /**
-   * Returns the token, greater than that of every earlier holder. A resource can reject a smaller
-   * one, as {@link Transaction#expectLock} does.
+   * Returns the fencing token, which is greater than that of every earlier holder. Send it with
+   * writes, so that those of an earlier holder can be rejected; see {@link Transaction#expectLock}.
    */
   public long token() {
     return token;
@@ -60,7 +60,10 @@ public final class Lock implements AutoCloseable {
     return lease.isLost();
   }
 
-  /** Returns a future that is complete once the lock was lost, and never if it is closed before. */
+  /**
+   * Returns a future that completes when the lock is lost. It never completes if the lock is
+   * released first.
+   */
   public CompletableFuture<Void> lost() {
     return lease.lost();
   }
@@ -68,14 +71,14 @@ public final class Lock implements AutoCloseable {
   /**
    * Releases the lock.
    *
-   * @throws LeaseLostException if it was lost before
+   * @throws LeaseLostException if it was already lost
    */
   @Override
   public void close() {
     lease.close();
   }
 
-  /** Does the same without waiting. */
+  /** Like {@link #close}, but does not block. */
   public CompletableFuture<Void> closeAsync() {
     return lease.closeAsync();
   }

@@ -3,7 +3,7 @@ package io.redan.client;
 import io.grpc.Status;
 import java.util.Map;
 
-/** Another lease held the lock for the whole wait. */
+/** The wait for a lock timed out because another lease holds it. */
 public final class LockHeldException extends NotAppliedException {
   private static final long serialVersionUID = 1;
 

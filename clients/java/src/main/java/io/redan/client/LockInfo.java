@@ -4,7 +4,7 @@ package io.redan.client;
  * The state of a lock.
  *
  * @param leaseId the lease that holds it; 0 if the lock is free
- * @param token the token of the holder; 0 if the lock is free
- * @param waiting how many wait for it
+ * @param token the holder's fencing token; 0 if the lock is free
+ * @param waiting the number of clients waiting for the lock
  */
 public record LockInfo(long leaseId, long token, int waiting) {}

@@ -19,20 +19,21 @@ public record Members(String field, Message range, boolean isReversed, long offs
   /** All members. */
   public static final Members ALL = new Members("", null, false, 0, 0);
 
-  /** The members between two ranks, inclusive; from 0, and -1 is the last. */
+  /** The members between two ranks, inclusive. Ranks start at 0, and -1 is the last. */
   public static Members byRank(long first, long last) {
     return new Members(
         "rank", RankRange.newBuilder().setStart(first).setStop(last).build(), false, 0, 0);
   }
 
-  /** The members between two scores, inclusive; an infinite score is no bound. */
+  /** The members between two scores, inclusive; pass an infinity to leave a side unbounded. */
   public static Members byScore(double lowest, double highest) {
     return new Members(
         "score", ScoreRange.newBuilder().setMin(lowest).setMax(highest).build(), false, 0, 0);
   }
 
   /**
-   * The members in a lexicographic range, inclusive, if all have the same score; null is no bound.
+   * The members in a lexicographic range, inclusive; pass null to leave a side unbounded. As with
+   * ZRANGEBYLEX, all members must have the same score.
    */
   public static Members byText(String first, String last) {
     var range = TextRange.newBuilder();
@@ -45,12 +46,12 @@ public record Members(String field, Message range, boolean isReversed, long offs
     return new Members("text", range.build(), false, 0, 0);
   }
 
-  /** Leaves out those at the lower bound of scores or texts. */
+  /** Makes the lower bound of a score range or lexicographic range exclusive. */
   public Members withoutLowest() {
     return with("min_excluded");
   }
 
-  /** Leaves out those at the upper bound of scores or texts. */
+  /** Makes the upper bound of a score range or lexicographic range exclusive. */
   public Members withoutHighest() {
     return with("max_excluded");
   }
@@ -65,17 +66,17 @@ public record Members(String field, Message range, boolean isReversed, long offs
         field, range.toBuilder().setField(known, true).build(), isReversed, offset, limit);
   }
 
-  /** Begins with the highest; ranks are counted from there too. */
+  /** Returns the highest scores first. Rank 0 is then the highest score. */
   public Members reversed() {
     return new Members(field, range, true, offset, limit);
   }
 
-  /** Skips the first members; not by rank. */
+  /** Skips the first {@code count} members. Not allowed with a range of ranks. */
   public Members skip(long count) {
     return new Members(field, range, isReversed, count, limit);
   }
 
-  /** Sets the maximum number of results; not by rank. */
+  /** Sets the maximum number of results. Not allowed with a range of ranks. */
   public Members limit(int count) {
     return new Members(field, range, isReversed, offset, count);
   }

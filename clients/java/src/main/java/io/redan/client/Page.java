@@ -3,13 +3,13 @@ package io.redan.client;
 import java.util.List;
 
 /**
- * Some of what was asked for.
+ * One page of a paginated result.
  *
- * @param items what was found; a page may be empty, and another one follow
- * @param next what to ask the next page with, empty after the last one
+ * @param items the items of this page; it may be empty even if more pages follow
+ * @param next the token for requesting the next page; empty on the last page
  */
 public record Page<T>(List<T> items, String next) {
-  /** Where the first page begins. */
+  /** The token for requesting the first page. */
   public static final String FIRST = "";
 
   /** Returns whether no page follows. */

@@ -58,7 +58,7 @@ public final class Pages<T> implements Iterable<T> {
     };
   }
 
-  /** Returns the same as a stream. */
+  /** Returns the items as a stream. */
   public Stream<T> stream() {
     return StreamSupport.stream(spliterator(), false);
   }

@@ -9,8 +9,8 @@ import java.util.concurrent.CompletableFuture;
 
 /**
  * Commands that are sent together, which is by far the fastest way to send many. It is not atomic.
- * Its commands run in order; one that the cluster refused or lost is sent again, and may then run
- * after those behind it. It is used by one thread at a time.
+ * Its commands run in order, except that a retried command may run after the commands that follow
+ * it. It is not thread-safe.
  */
 public final class Pipeline<V> {
   private final Caller caller;
@@ -24,7 +24,7 @@ public final class Pipeline<V> {
     this.common = common;
   }
 
-  /** Returns how many commands wait to be sent. */
+  /** Returns the number of queued commands. */
   public int size() {
     return queued.size();
   }
@@ -54,7 +54,9 @@ public final class Pipeline<V> {
     return command("PEXPIRE", key, Times.millis(ttl));
   }
 
-  /** Adds any command of the Redis API; arguments are those of {@link RedanClient#execute}. */
+  /**
+   * Adds any command of the Redis API; it takes the same arguments as {@link RedanClient#execute}.
+   */
   public Pipeline<V> command(Object... words) {
     var encoded = Commands.encoded(words);
     var runsOnce = caller.settings.requestIds() && Commands.isData(encoded);
@@ -78,12 +80,12 @@ public final class Pipeline<V> {
     return replies;
   }
 
-  /** Does the same, but a reply throws the error of its command only when it is read. */
+  /** Like {@link #execute}, but a failed command throws its error only when its reply is read. */
   public List<Reply> executeEach() {
     return Waiting.on(executeAsync());
   }
 
-  /** Does the same as {@link #executeEach} without waiting. */
+  /** Like {@link #executeEach}, but does not block. */
   public CompletableFuture<List<Reply>> executeAsync() {
     var sending = new Sending(caller, new Batches(queued, common));
     queued = new ArrayList<>();

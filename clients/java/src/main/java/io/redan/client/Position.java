@@ -1,9 +1,10 @@
 package io.redan.client;
 
 /**
- * A place in the history of all changes, the same on every node. For a watch, where to begin.
+ * A position in the history of changes, valid on every node. As a watch option, it sets where the
+ * watch starts.
  *
- * @param index index of an entry of the log
- * @param place the number of earlier changes in this entry
+ * @param index the index of an entry in the replicated log
+ * @param place the offset of the change within that log entry, counted from 0
  */
 public record Position(long index, int place) implements WatchOption {}

@@ -7,7 +7,7 @@ abstract class Ranges<V> extends Sets<V> {
   }
 
   /**
-   * Returns keys in byte order; not more than the limit. A key that exists throughout the iteration
+   * Returns keys in byte order, up to the range's limit. A key that exists throughout the iteration
    * is returned exactly once.
    */
   public Pages<RangeEntry<V>> range(KeyRange keys) {
@@ -15,8 +15,8 @@ abstract class Ranges<V> extends Sets<V> {
   }
 
   /**
-   * Removes keys atomically and returns how many were removed. Without a limit, a range may have up
-   * to 100,000 keys.
+   * Removes keys atomically and returns how many were removed. Without a limit, the call fails if
+   * the range has more than 100,000 keys.
    */
   public long deleteRange(KeyRange keys) {
     return Waiting.on(async.deleteRange(keys));
@@ -47,7 +47,7 @@ abstract class Ranges<V> extends Sets<V> {
     return new Pages<>(page -> async.listLeases(page));
   }
 
-  /** Returns who holds a lock, and how many wait for it. */
+  /** Returns the holder of a lock and the number of waiting clients. */
   public LockInfo getLock(String name) {
     return Waiting.on(async.getLock(name));
   }

@@ -4,11 +4,11 @@ package io.redan.client;
 public enum ReadMode {
   /** The read mode of the node; linearizable by default. */
   DEFAULT(io.redan.kv.v1.ReadMode.READ_MODE_UNSPECIFIED),
-  /** It reflects every write that was acknowledged before the call began. */
+  /** The read reflects every write that was acknowledged before the call began. */
   LINEARIZABLE(io.redan.kv.v1.ReadMode.READ_MODE_LINEARIZABLE),
   /**
-   * It reflects the local state of the node, which may be out of date. This needs no leader
-   * and no round trip.
+   * The read reflects the local state of the node, which may be out of date. The node responds
+   * without contacting other nodes, even if there is no leader.
    */
   STALE(io.redan.kv.v1.ReadMode.READ_MODE_STALE);
 

@@ -6,7 +6,7 @@ import java.util.List;
 import java.util.Objects;
 
 /**
- * Reads and writes keys of a cluster. Threads may share one.
+ * Reads and writes keys of a cluster. It is thread-safe.
  *
  * <p>It finds the leader, and retries what is safe: reads, requests that were not applied, and
  * writes with an unknown outcome, because each write carries a request id and is applied only once.
@@ -20,13 +20,14 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   }
 
   /**
-   * Returns a client that knows the addresses of some nodes, host:port. Nothing is connected yet.
+   * Returns a client, given the host:port addresses of one or more nodes. It connects on the first
+   * call.
    */
   public static RedanClient<String> connect(String... addresses) {
     return builder(addresses).build();
   }
 
-  /** Returns the settings of a client that knows the addresses of some nodes, host:port. */
+  /** Returns a client builder, given the host:port addresses of one or more nodes. */
   public static Builder builder(String... addresses) {
     return new Builder(addresses);
   }
@@ -36,24 +37,27 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     return async;
   }
 
-  /** Returns the same client for values of another type, such as {@link Codec#BYTES}. */
+  /**
+   * Returns a view of this client that converts values with another codec, such as
+   * {@link Codec#BYTES}.
+   */
   public <W> RedanClient<W> values(Codec<W> codec) {
     return with(new View<>(async.view.database(), async.view.readMode(), codec));
   }
 
-  /** Returns the same client for another database. */
+  /** Returns a view of this client that uses another database. */
   public RedanClient<V> database(int number) {
     return with(new View<>(number, async.view.readMode(), async.view.values()));
   }
 
-  /** Returns the same client with another read mode. */
+  /** Returns a view of this client that uses another read mode. */
   public RedanClient<V> reading(ReadMode mode) {
     return with(new View<>(async.view.database(), mode, async.view.values()));
   }
 
   /**
-   * Begins to watch keys. To keep a copy, read the keys after it returns and apply the changes. It
-   * reports the changes from now on, or from a {@link Position} on.
+   * Subscribes to changes of keys, starting now or at a given {@link Position}. To keep a local
+   * copy of the keys, read them after this method returns, then apply the changes.
    */
   public Watch<V> watch(KeyRange keys, WatchOption... options) {
     var request = Watch.request(keys, options).setDatabase(async.view.database());
@@ -61,24 +65,25 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   }
 
   /**
-   * Creates a lease and renews it until it is closed. If this program ends or loses its connection,
-   * the lease expires after the time to live, a second to 30 days, with its keys and locks.
+   * Creates a lease and renews it until it is closed. If this program exits or loses its
+   * connection, the lease expires after {@code ttl}, which deletes its keys and releases its locks.
+   * The TTL must be between 1 second and 30 days.
    */
   public Lease lease(Duration ttl) {
     return Waiting.on(async.lease(ttl));
   }
 
   /**
-   * Takes a lock that only one program can hold at a time, and waits for it indefinitely. If this
-   * program ends or loses its connection, the lock is released after the time to live.
+   * Acquires a distributed lock, waiting until it is free. If this program ends or loses its
+   * connection, the lock is released after the time to live.
    */
   public Lock lock(String name, Duration ttl) {
     return Waiting.on(async.lock(name, ttl));
   }
 
   /**
-   * Does the same, and waits at most the given time; {@link LockHeldException} says that another
-   * lease held the lock for the whole wait.
+   * Like {@link #lock(String, Duration)}, but fails with {@link LockHeldException} if another lease
+   * still holds the lock after {@code wait}.
    */
   public Lock lock(String name, Duration ttl, Duration wait) {
     return Waiting.on(async.lock(name, ttl, wait));
@@ -89,15 +94,15 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   }
 
   /**
-   * Ends all open leases and watches, and closes all connections: also those of clients that were
-   * made of this one.
+   * Ends all open leases and watches, and closes all connections. This also closes the views of
+   * this client, such as those from {@link #async()} and {@link #database}.
    */
   @Override
   public void close() {
     async.caller.close();
   }
 
-  /** The settings of a client that is to be made. */
+  /** Configures and creates a client. */
   public static final class Builder {
     private final List<String> addresses;
     private Transport transport = Transport.PLAIN;
@@ -111,14 +116,14 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     }
 
     /**
-     * Makes every connection use TLS, with what {@link io.grpc.TlsChannelCredentials} builds. Each
-     * node's certificate must have the host of its address.
+     * Makes every connection use TLS, with credentials from {@link io.grpc.TlsChannelCredentials}.
+     * Each node's certificate must match the host in its address.
      */
     public Builder tls(ChannelCredentials credentials) {
       return tls(credentials, "");
     }
 
-    /** Does the same, and expects one name in the certificates of all nodes. */
+    /** Makes every connection use TLS; every node's certificate must match {@code serverName}. */
     public Builder tls(ChannelCredentials credentials, String serverName) {
       this.transport = Transport.tls(credentials, Objects.requireNonNull(serverName));
       return this;
@@ -143,8 +148,9 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     }
 
     /**
-     * Limits a call, including its retries (10 seconds by default), and one attempt (3 seconds):
-     * the client then tries another node. Asking for the leader gets a third of that.
+     * Sets the timeout of a whole call, including its retries (10 seconds by default), and of each
+     * attempt (3 seconds). When an attempt times out, the client tries another node. A leader
+     * lookup times out after a third of the attempt timeout.
      */
     public Builder timeout(Duration call, Duration attempt) {
       settings =
@@ -154,7 +160,8 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
     }
 
     /**
-     * Limits the backoff before the first retry (20 ms by default) and before any retry (0.5 s).
+     * Sets the maximum backoff before the first retry (20 ms by default), and the cap that it grows
+     * to on later retries (0.5 s).
      */
     public Builder pauses(Duration first, Duration longest) {
       settings =
@@ -163,7 +170,7 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       return this;
     }
 
-    /** Sends writes without ids: a write with an unknown outcome is then not retried. */
+    /** Disables request ids. A write with an unknown outcome is then not retried. */
     public Builder withoutRequestIds() {
       settings =
           new Settings(
@@ -175,7 +182,7 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       return this;
     }
 
-    /** Returns the client. Nothing is connected yet. */
+    /** Returns the client, which connects on the first call. */
     public RedanClient<String> build() {
       var connections = new Connections(transport, user, password);
       var caller = new Caller(settings, new Routes(addresses), connections);

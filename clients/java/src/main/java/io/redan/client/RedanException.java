@@ -4,16 +4,16 @@ import io.grpc.Status;
 import java.util.Map;
 
 /**
- * What a call or a command failed with. Its class says whether the request was applied.
+ * The error of a failed call or command. Its class says whether the request was applied.
  *
  * <pre>
  * RedanException
- * ├── RequestException             the same request fails again
+ * ├── RequestException             rejected: a retry would fail the same way
  * │   ├── AuthenticationException  the password is wrong or missing
  * │   ├── CompactedException       the changes that a watch asks for are no longer kept
- * │   └── LeaseLostException       a lease has ended, and what it held may be held by others
+ * │   └── LeaseLostException       the lease has ended, and others may hold its locks
  * ├── NotAppliedException          not applied: it is safe to retry
- * │   └── LockHeldException        another one holds the lock
+ * │   └── LockHeldException        another lease holds the lock
  * └── OutcomeUnknownException      a write may or may not be applied
  * </pre>
  */
@@ -37,7 +37,7 @@ public abstract sealed class RedanException extends RuntimeException
     this.metadata = metadata;
   }
 
-  /** Returns the canonical status code. */
+  /** Returns the gRPC status code. */
   public Status.Code code() {
     return code;
   }

@@ -8,8 +8,8 @@ import java.util.Map;
 import java.util.Optional;
 
 /**
- * The reply to a command. Each method reads it as one type, and throws what the command failed
- * with, if it did, or {@link IllegalStateException} if the reply is of another type.
+ * The reply to a command. Each method reads it as one type, and throws the command's error if the
+ * command failed, or {@link IllegalStateException} if the reply is of another type.
  */
 public final class Reply {
   private final Value value;
@@ -25,7 +25,7 @@ public final class Reply {
     this.error = error;
   }
 
-  /** Returns what the command failed with, if it did. */
+  /** Returns the command's error, if it failed. */
   public Optional<RedanException> error() {
     return Optional.ofNullable(error);
   }
@@ -35,13 +35,13 @@ public final class Reply {
     answered();
   }
 
-  /** Returns whether the reply is nothing, as for a key that does not exist. */
+  /** Returns whether the reply is null, as for a key that does not exist. */
   public boolean isNull() {
     var kind = answered().getKindCase();
     return kind == Value.KindCase.NULL || kind == Value.KindCase.KIND_NOT_SET;
   }
 
-  /** Returns text, such as OK or a string; a number as text too. */
+  /** Returns a string, status or numeric reply as text. */
   public String text() {
     return switch (answered().getKindCase()) {
       case STATUS -> value.getStatus();
@@ -56,7 +56,7 @@ public final class Reply {
     return bulk().toByteArray();
   }
 
-  /** Returns a string as a codec reads it. */
+  /** Returns a string reply, decoded with the codec. */
   public <V> V as(Codec<V> codec) {
     return codec.decode(bulk());
   }
@@ -77,7 +77,7 @@ public final class Reply {
     return value.getInteger();
   }
 
-  /** Returns a number. */
+  /** Returns an integer or floating-point reply as a double. */
   public double number() {
     return switch (answered().getKindCase()) {
       case DOUBLE -> value.getDouble();
@@ -86,7 +86,7 @@ public final class Reply {
     };
   }
 
-  /** Returns a boolean; commands that answer 1 or 0 have one too. */
+  /** Returns a boolean reply. An integer reply is true unless it is 0. */
   public boolean truth() {
     return switch (answered().getKindCase()) {
       case BOOLEAN -> value.getBoolean();
@@ -95,7 +95,7 @@ public final class Reply {
     };
   }
 
-  /** Returns several replies. */
+  /** Returns the elements of an array or set reply. */
   public List<Reply> list() {
     var all =
         switch (answered().getKindCase()) {
@@ -106,7 +106,7 @@ public final class Reply {
     return all.getValuesList().stream().map(Reply::new).toList();
   }
 
-  /** Returns pairs, in the order in which the server made them. */
+  /** Returns the entries of a map reply, in the order in which the server sent them. */
   public Map<String, Reply> map() {
     if (answered().getKindCase() != Value.KindCase.MAP) {
       throw other("map");

@@ -2,7 +2,7 @@ package io.redan.client;
 
 /** The condition for setting a member's score. */
 public enum ScoreCondition {
-  /** Nothing. */
+  /** No condition. */
   ALWAYS(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_UNSPECIFIED),
   /** The member does not exist. */
   IF_ABSENT(io.redan.kv.v1.ScoreCondition.SCORE_CONDITION_IF_ABSENT),

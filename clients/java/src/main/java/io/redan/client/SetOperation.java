@@ -2,11 +2,11 @@ package io.redan.client;
 
 /** How sets are combined. */
 public enum SetOperation {
-  /** The members of any of them. */
+  /** The members that are in any of the sets, like SUNION. */
   UNION(io.redan.kv.v1.SetOperation.SET_OPERATION_UNSPECIFIED),
-  /** The members that all of them have. */
+  /** The members that are in all of the sets, like SINTER. */
   INTERSECTION(io.redan.kv.v1.SetOperation.SET_OPERATION_INTERSECTION),
-  /** The members of the first that none of the others has. */
+  /** The members of the first set that are in none of the others, like SDIFF. */
   DIFFERENCE(io.redan.kv.v1.SetOperation.SET_OPERATION_DIFFERENCE);
 
   final io.redan.kv.v1.SetOperation sent;

@@ -23,7 +23,7 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.setRemove(key, members));
   }
 
-  /** Returns those of some members that are in a set. */
+  /** Returns which of the given members are in the set. */
   public Set<String> setContains(String key, String... members) {
     return Waiting.on(async.setContains(key, members));
   }
@@ -33,12 +33,14 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.setMembers(key));
   }
 
-  /** Returns the members that match a pattern, as {@link #scan} does with keys. */
+  /**
+   * Returns the members that match a Redis glob pattern, with the same guarantees as {@link #scan}.
+   */
   public Pages<String> setScan(String key, String match) {
     return new Pages<>(page -> async.setScan(key, match, page));
   }
 
-  /** Takes up to the given number of random members out of a set. */
+  /** Removes and returns up to {@code count} random members of a set. */
   public Set<String> setPop(String key, int count) {
     return Waiting.on(async.setPop(key, count));
   }
@@ -56,7 +58,7 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.setStore(destination, operation, keys));
   }
 
-  /** Sets the score of a member, and returns whether that has changed anything. */
+  /** Sets the score of a member, and returns whether the member was added or its score changed. */
   public boolean sortedSetAdd(String key, String member, double score) {
     return Waiting.on(async.sortedSetAdd(key, member, score));
   }
@@ -79,12 +81,15 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.sortedSetRemove(key, members));
   }
 
-  /** Removes the members in a range, which must not be all, and returns how many were removed. */
+  /**
+   * Removes the members in a range and returns how many were removed. {@link Members#ALL} is not
+   * allowed.
+   */
   public long sortedSetRemove(String key, Members which) {
     return Waiting.on(async.sortedSetRemove(key, which));
   }
 
-  /** Returns those of some members that are there, with their scores. */
+  /** Returns the scores of the given members. Missing members are omitted. */
   public Map<String, Double> sortedSetScore(String key, String... members) {
     return Waiting.on(async.sortedSetScore(key, members));
   }
@@ -97,24 +102,24 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.sortedSetRank(key, member, reversed));
   }
 
-  /** Returns members in order. */
+  /** Returns the selected members with their scores, ordered by score. */
   public List<Scored> sortedSetRange(String key, Members which) {
     return Waiting.on(async.sortedSetRange(key, which));
   }
 
-  /** Returns how many members there are, or how many in a range by score or text. */
+  /** Returns the number of selected members: all, or those in a score or lexicographic range. */
   public long sortedSetCount(String key, Members which) {
     return Waiting.on(async.sortedSetCount(key, which));
   }
 
-  /** Takes up to the given number of members with the lowest scores, or the highest. */
+  /** Removes and returns up to {@code count} members with the lowest or highest scores. */
   public List<Scored> sortedSetPop(String key, boolean highest, int count) {
     return Waiting.on(async.sortedSetPop(key, highest, count));
   }
 
   /**
-   * Takes a member from the first sorted set that has any, and waits for one as {@link #listWait}
-   * does.
+   * Pops the member with the lowest or highest score from the first non-empty sorted set. If all
+   * are empty, it blocks as {@link #listWait} does.
    */
   public Optional<Taken<Scored>> sortedSetWait(Duration wait, boolean highest, String... keys) {
     return Waiting.on(async.sortedSetWait(wait, highest, keys));

@@ -31,7 +31,7 @@ abstract class Strings<V> {
     return Waiting.on(async.version(key));
   }
 
-  /** Stores a string and returns whether it was stored: not if a condition did not hold. */
+  /** Stores a string and returns true, or false if a condition prevented the write. */
   public boolean set(String key, V value, SetOption... options) {
     return Waiting.on(async.set(key, value, options));
   }
@@ -41,7 +41,7 @@ abstract class Strings<V> {
     return Waiting.on(async.swap(key, value, expiry));
   }
 
-  /** Removes keys, of any type atomically and returns how many were removed. */
+  /** Removes keys of any type atomically and returns how many were removed. */
   public long delete(String... keys) {
     return Waiting.on(async.delete(keys));
   }
@@ -77,16 +77,16 @@ abstract class Strings<V> {
   }
 
   /**
-   * Returns the TTL of a key, {@link Expiry#NEVER} if there is none; empty if the key does not
-   * exist.
+   * Returns the TTL of a key, or {@link Expiry#NEVER} if it does not expire; empty if the key does
+   * not exist.
    */
   public Optional<Duration> ttl(String key) {
     return Waiting.on(async.ttl(key));
   }
 
   /**
-   * Returns those of some keys that hold strings, with these, in the order asked for and read
-   * atomically.
+   * Returns the values of the given keys in the given order, read atomically. Keys that are missing
+   * or do not hold a string are omitted.
    */
   public Map<String, V> getMany(String... keys) {
     return Waiting.on(async.getMany(keys));
@@ -103,27 +103,27 @@ abstract class Strings<V> {
   }
 
   /**
-   * Returns the keys that match a Redis glob pattern, all with an empty one. A key that exists
-   * throughout the iteration is returned at least once.
+   * Returns the keys that match a Redis glob pattern; an empty pattern matches all. A key that
+   * exists throughout the iteration is returned at least once.
    */
   public Pages<String> scan(String match) {
     return new Pages<>(page -> async.scan(match, page));
   }
 
-  /** Returns keys with the strings at them, as {@link #scan} does. */
+  /** Like {@link #scan}, but also returns the values of string keys. */
   public Pages<Entry<V>> scanWithValues(String match) {
     return new Pages<>(page -> async.scanWithValues(match, page));
   }
 
   /**
-   * Returns what {@link #scan} returns, from one stream of the server instead of a call for each
-   * page. A broken stream resumes on any node. Close the stream unless you read it to its end.
+   * Like {@link #scan}, but uses one gRPC stream instead of a call per page. A broken stream
+   * resumes on any node. Close the stream unless you read it to its end.
    */
   public Stream<String> scanStream(String match) {
     return streamed(match, false).map(entry -> Text.decoded(entry.getKey()));
   }
 
-  /** Returns keys with the strings at them, as {@link #scanStream} does. */
+  /** Like {@link #scanStream}, but also returns the values of string keys. */
   public Stream<Entry<V>> scanStreamWithValues(String match) {
     return streamed(match, true).map(async::entry);
   }

@@ -1,9 +1,9 @@
 package io.redan.client;
 
 /**
- * What was taken from the first of several collections that had anything.
+ * An element that was popped from the first non-empty one of several lists or sorted sets.
  *
  * @param key the key of that collection
- * @param value what was taken
+ * @param value the popped element
  */
 public record Taken<T>(String key, T value) {}

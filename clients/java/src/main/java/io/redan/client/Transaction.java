@@ -8,8 +8,8 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
 /**
- * Conditions on keys, and the commands to run if they hold or fail. They run atomically. It is used
- * by one thread at a time.
+ * Atomically checks conditions on keys, then runs the {@link #success} commands if all hold, and
+ * the {@link #failure} commands otherwise. It is not thread-safe.
  */
 public final class Transaction<V> {
   /**
@@ -28,34 +28,34 @@ public final class Transaction<V> {
     this.calls = calls;
   }
 
-  /** Expects that this is the string at a key. */
+  /** Adds the condition that the string at a key equals {@code value}. */
   public Transaction<V> expectValue(String key, V value) {
     return expectValue(key, Comparison.EQUAL, value);
   }
 
-  /** Expects that the string at a key compares with this one in the given way. */
+  /** Adds a condition that compares the string at a key with {@code value}. */
   public Transaction<V> expectValue(String key, Comparison comparison, V value) {
     return expect(
         key, Compare.newBuilder().setValue(calls.encoded(value)).setResult(comparison.sent));
   }
 
-  /** Expects that a key exists, of any type, or that it does not. */
+  /** Adds the condition that a key of any type exists, or that it does not. */
   public Transaction<V> expectExists(String key, boolean exists) {
     return expect(key, Compare.newBuilder().setExists(exists));
   }
 
-  /** Expects that a key has not changed since this version was read. */
+  /** Adds the condition that a key still has the given version. */
   public Transaction<V> expectVersion(String key, long version) {
     return expect(key, Compare.newBuilder().setVersion(version));
   }
 
-  /** Expects that a key has another version than this one. */
+  /** Adds the condition that a key's version differs from the given one. */
   public Transaction<V> expectOtherVersion(String key, long version) {
     return expect(
         key, Compare.newBuilder().setVersion(version).setResult(Comparison.NOT_EQUAL.sent));
   }
 
-  /** Expects that a lock is still held with this fencing token. */
+  /** Adds the condition that a lock is still held with this fencing token. */
   public Transaction<V> expectLock(String name, long token) {
     return expect(name, Compare.newBuilder().setLockToken(token));
   }
@@ -66,8 +66,8 @@ public final class Transaction<V> {
   }
 
   /**
-   * Adds a command to run if all conditions hold; arguments are those of {@link
-   * RedanClient#execute}.
+   * Adds a command to run if all conditions hold; it takes the same arguments as
+   * {@link RedanClient#execute}.
    */
   public Transaction<V> success(Object... words) {
     request.addSuccess(Command.newBuilder().addAllArgs(Commands.encoded(words)));
@@ -92,12 +92,12 @@ public final class Transaction<V> {
     return result;
   }
 
-  /** Does the same, but a reply throws the error of its command only when it is read. */
+  /** Like {@link #execute}, but a failed command throws its error only when its reply is read. */
   public Result executeEach() {
     return Waiting.on(executeAsync());
   }
 
-  /** Does the same as {@link #executeEach} without waiting. */
+  /** Like {@link #executeEach}, but does not block. */
   public CompletableFuture<Result> executeAsync() {
     return calls.write(
         KVServiceGrpc.getTxnMethod(),

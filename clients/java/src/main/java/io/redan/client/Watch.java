@@ -26,9 +26,9 @@ import java.util.concurrent.CompletableFuture;
  * Reports changes of keys as they happen, until it is closed. It is created by {@link
  * RedanClient#watch}.
  *
- * <p>If its node fails, it resumes on another one, without missing or repeating a change. It fails
- * when no node answers within the time limit of a call; asking for the next change then tries
- * again. One thread at a time takes the changes; any may close it.
+ * <p>If its node fails, it resumes on another one, without missing or repeating a change. The
+ * iterator throws if no node responds within the call timeout; calling it again retries. Only one
+ * thread at a time may iterate, but any thread may close the watch.
  */
 public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   private final AsyncCalls<V> calls;
@@ -78,7 +78,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   }
 
   /**
-   * Returns the position after the last reported change. Another watch can resume there, also in
+   * Returns the position after the last reported change. Another watch can resume from it, even in
    * another process.
    */
   public Position position() {
@@ -88,7 +88,7 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
         : new Position(request.getStart().getIndex(), request.getStart().getPlace());
   }
 
-  /** Returns the changes after the last reported one. */
+  /** Returns a blocking iterator that continues after the last reported change. */
   @Override
   public Iterator<Change<V>> iterator() {
     return new Iterator<>() {

@@ -1,7 +1,7 @@
 package io.redan.client;
 
-/** What a watch reports of a change, beside the new value. */
+/** Extra information that a watch reports with each change. */
 public enum WatchDetail implements WatchOption {
-  /** What the key held before. */
+  /** The key's previous type and value. */
   PREVIOUS
 }

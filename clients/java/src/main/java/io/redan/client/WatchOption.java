@@ -1,6 +1,7 @@
 package io.redan.client;
 
 /**
- * The options of a watch: from which {@link Position} on, and whether to report previous values.
+ * The options of a watch: the {@link Position} to start from, and whether to report previous
+ * values.
  */
 public sealed interface WatchOption permits Position, WatchDetail {}
