@@ -1,6 +1,6 @@
 """A cluster of real processes on 127.0.0.1, with helpers to start, stop and query its nodes.
 
-Guarantees: leaving the context leaves no process behind; every wait has a bound and says what it waited for.
+Guarantees: leaving the context leaves no process behind; every wait has a timeout, whose error says for what.
 Leaves to the caller: asserting.
 """
 
@@ -38,11 +38,11 @@ PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()
 """Holds the position in FREE_PORTS of the next port."""
 POLL_S_MAX: Final = 0.05
 KEEPS_CLIENTS: Final = ("--cut-off-after-ms", "0")
-"""For tests of a node without a leader, which would otherwise depend on ending before it closes their connections."""
+"""Options that keep a node without a leader from closing connections, so that tests do not race that timeout."""
 
 
 class ClusterNode(NodeProcess):
-    """A member: it has the same addresses after a restart."""
+    """A cluster member, which keeps its peer address across restarts."""
 
     def __init__(self, name: str, folder: Path, port: int, *options: str) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -151,7 +151,7 @@ class ClusterProcesses:
                     return
             except (*REDIS_ERRORS, grpc.RpcError):
                 pass
-            # Asking the nodes takes processor time from the tests beside this one, so a long wait asks less often.
+            # Polling takes processor time from parallel tests, so the interval grows with the wait.
             time.sleep(min(POLL_S + waited_s / 10, POLL_S_MAX))
         logs = "\n".join(f"{name}:\n{node.log_path.read_text()[-3000:]}" for name, node in self.nodes.items())
         raise TimeoutError(f"waited {TIMEOUT_S:.0f} s for {what}\n{logs}")
@@ -248,7 +248,7 @@ class Writer(threading.Thread):
 def free_ports(count: int) -> list[int]:
     """Return ports that nobody listens on now, and that no other test has been given lately.
 
-    They lie below those that the kernel hands out, and all test processes take them in turn through one file. So a port
+    The ports are below the kernel's ephemeral range, and all test processes allocate them through one file. So a port
     stays free until its server has started, and while that is down.
     """
     found: list[int] = []

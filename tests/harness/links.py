@@ -5,7 +5,7 @@ and retransmits, as in a real partition. TCP needs acknowledgements, so a cut in
 too. Nothing outside of these namespaces reaches the nodes. tests/harness/relays cuts links without root.
 
 Guarantees: `heal` undoes all cuts; leaving the cluster leaves no namespace behind.
-Leaves to the caller: to reach a node only by ``connect`` (RESP): in a namespace the other planes are out of reach.
+Leaves to the caller: connecting with ``NamespaceNode.connect``, or using ``ReachableCluster``.
 Reference: ip-netns(8), setns(2), iptables(8).
 """
 
@@ -50,7 +50,7 @@ def _ip(*arguments: str) -> None:
 
 @contextmanager
 def inside(namespace: str) -> Iterator[None]:
-    """Let this thread make sockets and processes in a namespace."""
+    """Move this thread into a network namespace, so that its new sockets and child processes are in it."""
     with Path("/proc/thread-self/ns/net").open("rb") as own, (NAMESPACES / namespace).open("rb") as other:
         _enter(other.fileno())
         try:
@@ -197,7 +197,7 @@ class NamespaceCluster(ClusterProcesses):
 class ReachableCluster(NamespaceCluster):
     """Three nodes, each in a network namespace. The calling thread and what it starts run in a fourth, as clients.
 
-    gRPC's threads are not, so only other processes may make gRPC calls.
+    gRPC's own threads stay outside that namespace, so gRPC calls must come from child processes.
     """
 
     def __init__(self, folder: Path, *options: str, password: str | None = None) -> None:

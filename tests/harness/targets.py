@@ -21,7 +21,6 @@ BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 MARKED_PATHS: Final = {
     "nightly": (
         "clients/tests/test_installing.py",
-        "tests/bench/test_backup_bench.py",
         "tests/bench/test_bench_scripts.py",
     ),
     "tools": (
@@ -91,7 +90,7 @@ JOB_PATHS: Final = {
 PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
 
 MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
-"""The reasons for a skip that no installation can remove."""
+"""Skip reasons that are allowed even with TEST_NO_SKIPS=1, because installing a tool cannot fix them."""
 SLOWEST_FILES: Final = 20
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
@@ -102,7 +101,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare a small job the import of all other test files, which takes each worker many seconds."""
+    """In a small job, do not collect other test files: importing them takes each worker many seconds."""
     paths = JOB_PATHS.get(config.getoption("part"))
     if paths and collection_path.is_file():
         return not collection_path.relative_to(config.rootpath).as_posix().startswith(paths) or None
@@ -153,7 +152,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 
 def failed_if_skipped(report: Report) -> Report:
-    # pytest reports an expected failure as skipped too, but without the tuple.
+    # pytest reports an expected failure as skipped too, but its `longrepr` is not a tuple.
     if os.environ.get("TEST_NO_SKIPS") == "1" and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if not reason.startswith(MACHINE_LIMITS):

@@ -77,7 +77,10 @@ export interface SetOptions {
  */
 export type ReadMode = 'linearizable' | 'stale';
 
-/** Options for the calls of a client; pass them to `client.with`. */
+/**
+ * Options for the calls of a client; pass them to `client.with`. `signal` and `timeout` do not apply to `pipeline`,
+ * `status` and `lease`, and `timeout` does not apply to `watch`.
+ */
 export interface CallOptions {
   readMode?: ReadMode;
   /** Cancels calls when it is aborted. A cancelled write may still be applied. */

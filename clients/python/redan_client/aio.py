@@ -1,7 +1,7 @@
 """The client for asyncio.
 
 Guarantees: one gRPC channel per node, opened on first use; only lease renewal runs in the
-background. Whoever cancels a call may have it applied nevertheless.
+background. A write that is cancelled may still be applied.
 Leaves to the caller: closing, or a with statement.
 Reference: redan_client.requests (what calls mean), policy (what is repeated), routes (who is asked).
 """

@@ -29,8 +29,8 @@
 {{- end }}
 {{- end -}}
 
-{{- /* Fills an empty volume before the node starts. Beside running nodes, a pod that lost its volume would start a
-second cluster, so there must be no other node. */ -}}
+{{- /* Init container that restores a backup into an empty volume. It requires replicaCount=1: with other nodes running,
+a pod that lost its volume would restore and start a second cluster. */ -}}
 {{- define "redan.restoreContainer" -}}
 {{- $restore := .Values.restore -}}
 {{- if ne (int .Values.replicaCount) 1 -}}

@@ -1,5 +1,6 @@
-{{- /* What a container needs to call the nodes: hooks, jobs, and `redan ctl` in a node's pod. Callers use TLS once the
-other ports are closed. Until then some pods may have no TLS yet. Each list below may be empty. */ -}}
+{{- /* Arguments, variables and volumes for containers that connect to the nodes: hooks, jobs, and `redan ctl` in a
+node's pod. They use TLS only with clientTls.only, because before that some pods may not serve TLS yet. Each list may be
+empty. */ -}}
 
 {{- define "redan.callerPort" -}}
 {{- .Values.clientTls.only | ternary 7443 7400 -}}
@@ -79,7 +80,8 @@ other ports are closed. Until then some pods may have no TLS yet. Each list belo
 {{- end }}
 {{- end -}}
 
-{{- /* The end of a pod whose only container calls the nodes. It is indented like the key `containers`. */ -}}
+{{- /* The env, volumeMounts and volumes that end the spec of a client pod with one container. Include it at the
+indentation of `containers`. */ -}}
 {{- define "redan.callerAccess" -}}
 {{- with include "redan.callerEnv" . }}
     env:

@@ -1,7 +1,8 @@
 {{- /* The credentials with which a node authenticates to its peers, and those it also accepts during a rotation. The check
 before an upgrade gets them too, to try them on the running nodes. The password itself is in redan.callerVolumes. */ -}}
 
-{{- /* A list of volumes. `files` has the key, the file name and the variable of each file; `optional` a switch's variable. */ -}}
+{{- /* Returns a list of Secret volumes. Each item of `files` is [Secret key, file name, environment variable].
+`optional`, if set, names a variable to set to "yes". */ -}}
 {{- define "redan.credentials" -}}
 {{- with .Values.auth }}
 {{- if and .enabled .alternateSecret }}

@@ -1,7 +1,7 @@
-{{- /* What the chart reads from the cluster. `helm template`, and so Argo CD, finds nothing here, and the chart must work
-without it: no pod template and no secret may depend on it. */ -}}
+{{- /* Helpers that look up live objects. `lookup` returns nothing under `helm template` and Argo CD, so no pod template
+or Secret may depend on them. */ -}}
 
-{{- /* Takes (list CONTEXT API-VERSION KIND NAME); returns the object as YAML, an empty map if there is none. */ -}}
+{{- /* Takes (list CONTEXT API-VERSION KIND NAME); returns the object as JSON, or an empty map if there is none. */ -}}
 {{- define "redan.installedObject" -}}
 {{- lookup (index . 1) (index . 2) (index . 0).Release.Namespace (index . 3) | toJson -}}
 {{- end -}}
@@ -11,7 +11,8 @@ without it: no pod template and no secret may depend on it. */ -}}
 {{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.setName" .)) -}}
 {{- end -}}
 
-{{- /* Kubernetes refuses another claim template, but only after the hooks have run and other objects have changed. */ -}}
+{{- /* Fails early if volumeClaimTemplates would change. Kubernetes rejects that too, but only after hooks have run and
+other objects have changed. */ -}}
 {{- define "redan.checkVolumes" -}}
 {{- with (include "redan.installed" . | fromYaml).spec -}}
 {{- $wanted := $.Values.persistence -}}

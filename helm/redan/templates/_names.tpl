@@ -1,7 +1,7 @@
 {{- /* Names, labels and parts that several objects share. */ -}}
 
-{{- /* `helm upgrade --reuse-values` passes the defaults of the installed chart in place of ours. A template that reads
-values which were added since begins with this. */ -}}
+{{- /* `helm upgrade --reuse-values` uses the old chart's defaults, so newer values are missing. Templates that read
+such values include this first. */ -}}
 {{- define "redan.addDefaults" -}}
 {{- $_ := merge .Values (.Files.Get "files/defaults.json" | fromJson) -}}
 {{- end -}}
@@ -24,7 +24,8 @@ values which were added since begins with this. */ -}}
 {{ include "redan.fullname" . }}-peers
 {{- end -}}
 
-{{- /* "yes" unless turned off. Not by redan.addDefaults, whose merge would replace false with the default. */ -}}
+{{- /* Returns "yes" unless podServices.enabled is false. The default is not in redan.addDefaults, because `merge` would
+overwrite false. */ -}}
 {{- define "redan.podServices" -}}
 {{- if ne (toString (.Values.podServices).enabled) "false" }}yes{{ end -}}
 {{- end -}}
@@ -33,7 +34,7 @@ values which were added since begins with this. */ -}}
 {{ include "redan.fullname" . }}-admin
 {{- end -}}
 
-{{- /* Takes (list CONTEXT NAME): the four ways in which DNS knows a service or a pod, with commas. */ -}}
+{{- /* Takes (list CONTEXT NAME). Returns the four DNS names of a Service or pod, separated by commas. */ -}}
 {{- define "redan.dnsNames" -}}
 {{- $context := index . 0 -}}
 {{- $name := printf "%s.%s" (index . 1) $context.Release.Namespace -}}

@@ -81,7 +81,8 @@ particular to this pod. Returns both, completed. Containers get the image and th
 {{- if $items }}{{ $_ := set (index . 0) $field $items }}{{ else }}{{ $_ := unset (index . 0) $field }}{{ end -}}
 {{- end -}}
 
-{{- /* By default what Pod Security calls restricted, and a read-only root directory. Both take the pod's values. */ -}}
+{{- /* Security contexts. The defaults meet the "restricted" Pod Security Standard, with a read-only root file system.
+Both templates take the result of redan.podValues. */ -}}
 {{- define "redan.podSecurity" -}}
 {{- $defaults := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
 {{- if not .omitUserIds -}}
@@ -96,7 +97,7 @@ particular to this pod. Returns both, completed. Containers get the image and th
 {{- include "redan.override" (list $defaults .containerSecurityContext) -}}
 {{- end -}}
 
-{{- /* A container that runs for seconds. */ -}}
+{{- /* Resources for the short-lived containers of hooks and jobs. */ -}}
 {{- define "redan.shortResources" -}}
 requests:
   cpu: 50m

@@ -11,7 +11,7 @@ A template for one shard gets a copy of the context with the number in `Shard`: 
 {{- if gt (int .Values.shards) 1 }}yes{{ end -}}
 {{- end -}}
 
-{{- /* Selects the nodes of all shards. Pods of an earlier chart lack the label, so one shard does without it. */ -}}
+{{- /* Selector for the nodes of all shards. With one shard it omits redan/role, which pods of older charts lack. */ -}}
 {{- define "redan.allNodes" -}}
 {{- if include "redan.isSharded" . -}}
 {{ omit (include "redan.selector" (list . "node") | fromYaml) "app.kubernetes.io/component" | toYaml }}
@@ -21,7 +21,8 @@ redan/role: node
 {{- end -}}
 {{- end -}}
 
-{{- /* The numbers in removeShards, with commas. One that stayed in the values would confirm a later mistake. */ -}}
+{{- /* Returns removeShards, separated by commas. Fails if it names a shard that is kept, because a stale entry could
+later confirm an accidental removal. */ -}}
 {{- define "redan.removeShards" -}}
 {{- range .Values.removeShards -}}
 {{- if lt (int .) (int $.Values.shards) -}}

@@ -1,4 +1,5 @@
-{{- /* The secret of a kind of TLS, or nothing if that kind is off. Takes (list VALUES KEY GENERATED-NAME). */ -}}
+{{- /* Takes (list VALUES KEY GENERATED-NAME). Returns the name of the Secret for clientTls or peerTls, or nothing if
+that TLS is off. */ -}}
 {{- define "redan.tlsSecret" -}}
 {{- $key := index . 1 -}}
 {{- $tls := index (index . 0) $key -}}
@@ -25,7 +26,7 @@
 {{- $secret -}}
 {{- end -}}
 
-{{- /* The name that the chart's own callers expect in the certificate, whichever pod they reach. */ -}}
+{{- /* The server name that the chart's hooks and jobs verify, whichever pod they connect to. */ -}}
 {{- define "redan.serverName" -}}
 {{- .Values.clientTls.serverName | default (printf "%s.%s.svc.%s" (include "redan.fullname" .) .Release.Namespace .Values.clusterDomain) -}}
 {{- end -}}
@@ -39,7 +40,8 @@
 {{- concat $names (list (printf "*.%s" (include "redan.domain" .))) .Values.console.hosts .Values.clientTls.dnsNames | uniq | join "," -}}
 {{- end -}}
 
-{{- /* Where the chart's own callers find their client certificate: a secret, and the stem of its two keys. */ -}}
+{{- /* The client certificate of the chart's hooks and jobs: the Secret's name, and the base name of its .crt and .key
+entries. */ -}}
 {{- define "redan.callerCertificate" -}}
 {{- $tls := .Values.clientTls -}}
 {{- $secret := include "redan.clientTlsSecret" . -}}

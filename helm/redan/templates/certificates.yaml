@@ -63,7 +63,7 @@ spec:
   {{- end }}
 {{- if and (eq $key "clientTls") (not $tls.clientSecret) }}
 ---
-# Issued also while no client needs it: the check before an upgrade to authClients=yes mounts it.
+# Issued even if unused, because the pre-upgrade check mounts it when authClients changes to yes.
 {{ include "redan.certManagerObject" (list $ "Certificate" (printf "%s-client" $secret)) }}
 spec:
   secretName: {{ $secret }}-client

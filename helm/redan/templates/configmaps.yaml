@@ -1,5 +1,5 @@
 {{- include "redan.addDefaults" . -}}
-# What changes here replaces no pod. The settings are in the pods themselves; see statefulset.yaml.
+# Changing this ConfigMap does not restart pods. Node settings are in pod annotations; see statefulset.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:

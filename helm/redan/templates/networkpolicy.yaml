@@ -32,8 +32,8 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
-    {{- /* Nothing listens on 6390 and 6391 until `redan ctl shard prepare`. Cluster clients are then sent there at once,
-    and no template learns of that moment. */}}
+    {{- /* The cluster ports 6390 and 6391 are always allowed: `redan ctl shard prepare` opens them and redirects
+    cluster clients there, without a Helm upgrade. */}}
     - ports:
         {{- if $plain }}
         - port: resp

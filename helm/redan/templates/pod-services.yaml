@@ -1,8 +1,8 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.podServices" . }}
-{{- /* The nodes' aliases (peer_alias_domain). A pod's own name gets a new address with each pod, and DNS caches keep
-the old one for up to 30 s. The address of a Service stays. There is one for every pod that the schema allows:
-the nodes look up a new member before Helm creates anything for it, and caches keep the absence of a name as long. */}}
+{{- /* One Service per pod, as a stable peer address (peer_alias_domain). A replaced pod gets a new IP address, and DNS
+caches keep the old one for up to 30 s. Services exist for every pod that the schema allows, because nodes look up a new
+member before Helm would create its Service, and negative DNS results are cached as long. */}}
 {{- range $shard := until (int .Values.shards) }}
 {{- $context := set (omit $) "Shard" $shard }}
 {{- range $ordinal := until 7 }}

@@ -40,7 +40,7 @@ spec:
       protocol: TCP
     {{- end }}
 ---
-# For the nodes: a name for each, also before it is ready, because it becomes ready only by talking to the others.
+# Gives each node a DNS name. It includes unready pods, because a node must reach its peers to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -101,7 +101,7 @@ metadata:
   labels:
     {{- include "redan.labels" (list . "admin") | nindent 4 }}
 spec:
-  # Charts and lists of clients are those of one node.
+  # The console's graphs and client lists are per node, so each browser stays with one node.
   sessionAffinity: ClientIP
   selector:
     {{- include "redan.allNodes" . | nindent 4 }}

@@ -3,8 +3,9 @@
 apiVersion: v1
 kind: Pod
 {{- include "redan.pod" (list . "task" (print (include "redan.rebalanceHook" .) (include "redan.shardsPod" (list . "rebalance")))) | nindent 0 }}
-{{- /* For a new release. An existing one is prepared already, or the check before the upgrade has refused it. This is no
-hook: `helm --wait` runs those only when all pods are ready, and no further shard is ready before this has run. */}}
+{{- /* Job that enables sharding in a new release; an existing one is already prepared, or the pre-upgrade check rejects
+it. It cannot be a hook: `helm --wait` runs post-install hooks only once all pods are ready, and shards other than 0 are
+not ready until this has run. */}}
 {{- $pod := include "redan.pod" (list . "task" (include "redan.shardsPod" (list . "prepare"))) }}
 ---
 apiVersion: batch/v1

@@ -69,7 +69,7 @@ metadata:
     redan/role: node
   annotations:
     kubectl.kubernetes.io/default-container: redan
-    # These files belong to the pod, so a pod that an upgrade has not reached yet restarts with what it had before.
+    # These files are pod annotations, so a pod that an upgrade has not replaced yet restarts with its old ones.
     redan/settings: {{ include "redan.toml" . | toJson }}
     redan/start: {{ .Files.Get "files/start.py" | toJson }}
 spec:
@@ -98,7 +98,7 @@ spec:
   {{- end }}
   containers:
     - name: redan
-      # Becomes `redan serve`, as process 1.
+      # start.py execs `redan serve`, which runs as PID 1.
       # A SIGTERM that arrives before start.py has installed its handler stays pending.
       command: [env, --block-signal=TERM, python, /etc/redan/start.py]
       args:
@@ -144,7 +144,7 @@ spec:
         - name: REDAN_SHUTDOWN_TIMEOUT_SECONDS
           value: {{ .Values.shutdown.drainSeconds | quote }}
         {{- if not .Values.auth.enabled }}
-        # Disabling the password is an explicit choice.
+        # auth.enabled=false is an explicit choice, so protected mode must not refuse remote clients.
         - name: REDAN_PROTECTED_MODE
           value: "no"
         {{- end }}
@@ -245,7 +245,7 @@ spec:
     - name: tmp
       emptyDir:
         sizeLimit: 64Mi
-    # The number of replicas is a file that changes without a new pod.
+    # The replica count comes from a ConfigMap, so scaling does not restart pods.
     - name: settings
       projected:
         sources:

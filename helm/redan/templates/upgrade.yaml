@@ -1,5 +1,6 @@
 {{- include "redan.addDefaults" . -}}
-{{- /* Helm runs the hooks of the revision that it goes to, so this pod has the values that apply afterwards. */ -}}
+{{- /* Helm runs the hooks of the target revision, so in an upgrade or a rollback this pod sees the values that are
+about to be applied. */ -}}
 apiVersion: v1
 kind: Pod
 {{- include "redan.pod" (list . "task" (include "redan.checkPod" .)) | nindent 0 }}
@@ -70,7 +71,8 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* Bad settings at an install would stop all pods, and no rolling update gets past a pod without a majority. */}}
+{{- /* Validates the settings before an install. Invalid ones would crash every pod, and a rolling update could not fix
+that, because no pod becomes ready without a majority. */}}
 {{- define "redan.installPod" }}
 metadata:
   {{- include "redan.hookMetadata" (list . "install" "pre-install") | nindent 2 }}
