@@ -6,6 +6,7 @@ Leaves to the caller: running it after a row has changed: ``python docs/generate
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -95,7 +96,7 @@ def _cells(spec: CommandSpec) -> Iterator[str]:
     yield _arguments(spec)
     yield _keys(spec)
     yield "node" if not spec.is_data else "write" if spec.is_write else "read"
-    yield spec.complexity
+    yield re.sub(r"^O\(N\) where N is (?:the number of |the )?(.*)", r"O(\1)", spec.complexity)
     yield spec.since
 
 

@@ -36,6 +36,8 @@ SOURCES: Final = tuple(
 )
 EVERYWHERE: Final = ("header", "database", "request_id", "read_mode")
 """Common fields, which are described once instead of for every call."""
+REPEATED_WORDS_MAX: Final = 10
+"""A longer description of a field stands once, and other calls link to it."""
 TITLES: Final = {".redan.backup.v1.SlotRange": "SlotRange of a backup"}
 """Headings for types whose name is also used in another package."""
 FIELD: Final = FieldDescriptorProto
@@ -149,6 +151,8 @@ class Source:
 
     def __init__(self, file: FileDescriptorProto) -> None:
         self.file = file
+        self.first_uses: dict[tuple[str, str], str] = {}
+        """For a field's name and comment, the heading under which the page has shown them first."""
         self._comments = {tuple(place.path): place.leading_comments for place in file.source_code_info.location}
 
     def comment(self, *path: int) -> str:
@@ -234,14 +238,14 @@ def _calls(source: Source, place: int, service: ServiceDescriptorProto) -> Itera
             ("response", method.output_type, method.server_streaming),
         ):
             shown = f"a stream of {title}s" if is_stream else title
-            yield from _fields(source, messages[name], shown)
+            yield from _fields(source, messages[name], shown, method.name)
 
 
-def _fields(source: Source, place: int, title: str) -> Iterator[str]:
+def _fields(source: Source, place: int, title: str, heading: str) -> Iterator[str]:
     """Yield a table of the fields of a message; the common fields are only named below it."""
     message = source.file.message_type[place]
     common = [field.name for field in message.field if field.name in EVERYWHERE]
-    rows = [row for row in _rows(source, place, message) if row]
+    rows = [row for row in _rows(source, place, message, heading) if row]
     if rows:
         yield f"\n| {title} | type | meaning |\n|---|---|---|\n"
         yield from rows
@@ -254,7 +258,7 @@ def _fields(source: Source, place: int, title: str) -> Iterator[str]:
         yield f"\n{'It also has' if rows else f'The {title} has'} {names}.\n"
 
 
-def _rows(source: Source, place: int, message: DescriptorProto) -> Iterator[str]:
+def _rows(source: Source, place: int, message: DescriptorProto, heading: str) -> Iterator[str]:
     choice = -1
     for at, field in enumerate(message.field):
         is_choice = field.HasField("oneof_index") and not field.proto3_optional
@@ -264,7 +268,11 @@ def _rows(source: Source, place: int, message: DescriptorProto) -> Iterator[str]
             yield f"| `{message.oneof_decl[choice].name}` | one of | {_cell(says)} |\n"
         if field.name not in EVERYWHERE or message.name == "ResponseHeader":
             name = f"· `{field.name}`" if is_choice else f"`{field.name}`"
-            yield f"| {name} | {_type_of(field)} | {_cell(source.comment(MESSAGE, place, FIELD_OF, at))} |\n"
+            says = _cell(source.comment(MESSAGE, place, FIELD_OF, at))
+            first = source.first_uses.setdefault((field.name, says), heading)
+            if first != heading and len(says.split()) > REPEATED_WORDS_MAX:
+                says = f"As in [{first}](#{first.lower().replace(' ', '-')})."
+            yield f"| {name} | {_type_of(field)} | {says} |\n"
 
 
 def _type_of(field: FieldDescriptorProto) -> str:
@@ -287,8 +295,9 @@ def _types(source: Source) -> Iterator[str]:
     }
     for place, message in enumerate(source.file.message_type):
         if (full_name := f".{source.file.package}.{message.name}") not in ends:
-            yield f"\n### {TITLES.get(full_name, message.name)}\n\n{source.comment(MESSAGE, place)}\n"
-            yield from _fields(source, place, "field")
+            heading = TITLES.get(full_name, message.name)
+            yield f"\n### {heading}\n\n{source.comment(MESSAGE, place)}\n"
+            yield from _fields(source, place, "field", heading)
     for place, enum in enumerate(source.file.enum_type):
         yield from _enum(source, place, enum)
 

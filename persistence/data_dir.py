@@ -265,7 +265,7 @@ def read_meta(path: Path, disk: Disk) -> Meta | None:
     try:
         fields = json.loads(read_file(disk, file, META_BYTES_MAX))
         if not isinstance(fields, dict) or not {"crc32c", "format"} <= fields.keys():
-            raise ValueError("it is no JSON object with format and crc32c")
+            raise ValueError("it is not a JSON object with format and crc32c")
         crc, version = fields.pop("crc32c"), fields["format"]
         holds = _checksum(fields) == crc
     except (ValueError, RecursionError) as error:

@@ -98,7 +98,7 @@ def checked_segments(directory: Path, disk: Disk) -> tuple[list[SegmentFile], li
     segments, prepared = list_segments(directory, disk)
     for earlier, later in pairwise(segments):
         if later.sequence == earlier.sequence:
-            raise Damaged(str(later.path), 0, f"segment {later.sequence:016x} is there twice")
+            raise Damaged(str(later.path), 0, f"segment {later.sequence:016x} occurs twice")
         if later.sequence != earlier.sequence + 1:
             missing = later.sequence - earlier.sequence - 1
             raise Damaged(str(later.path), 0, f"{missing} segments are missing before this one")
@@ -165,13 +165,15 @@ def chain_frames(
     # This process wrote the segment, so it knows the exact end, and a torn tail is impossible.
     if end is not None:
         if reader.offset != end:
-            raise Damaged(str(segment.path), reader.offset, f"no whole frame stands here, the log was written to {end}")
+            raise Damaged(
+                str(segment.path), reader.offset, f"there is no intact frame here, but the log was written to {end}"
+            )
     elif last:
         yield from _frames_written_meanwhile(disk, segment, handle, header, reader)
     # Case K: only the last segment can be torn, because a switch syncs the old one first.
     elif kind != KIND_CONTINUED:
         raise Damaged(
-            str(segment.path), reader.offset, "no whole frame continues the log here, and a later segment exists"
+            str(segment.path), reader.offset, "no intact frame continues the log here, and a later segment exists"
         )
 
 
@@ -195,7 +197,7 @@ def judge_rest(disk: Disk, handle: int, path: Path, header: SegmentHeader, reade
     offset = reader.offset
     # Case E: a torn write cannot produce an intact frame, so this one is stale or misplaced.
     if reader.broken_chain:
-        raise Damaged(str(path), offset, "a whole frame stands here that does not continue the one before it")
+        raise Damaged(str(path), offset, "this frame is intact, but does not continue the previous one")
     end = last_nonzero(disk, handle, offset)
     if end is None:
         return None
@@ -206,7 +208,7 @@ def judge_rest(disk: Disk, handle: int, path: Path, header: SegmentHeader, reade
             raise Damaged(
                 str(path),
                 offset,
-                f"no whole frame stands here, but the frame at offset {frame.offset} says that everything up to "
+                f"there is no intact frame here, but the frame at offset {frame.offset} says that everything up to "
                 f"{frame.synced} was durable",
             )
     return TornTail(path, offset, end - offset)

@@ -265,9 +265,9 @@ class SnapshotReader:
                 try:
                     raw = decompress(stored, max_output_size=header.raw_length)
                 except zstandard.ZstdError as error:
-                    raise Damaged(str(self.path), offset, f"the chunk does not unpack: {error}") from error
+                    raise Damaged(str(self.path), offset, f"the chunk cannot be decompressed: {error}") from error
             if len(raw) != header.raw_length:
-                raise Damaged(str(self.path), offset, "the chunk has another length than it says")
+                raise Damaged(str(self.path), offset, "the chunk does not have its stated length")
             yield raw
 
     def verify(self) -> SnapshotFooter:

@@ -102,5 +102,5 @@ def decode_chunk_header(content: bytes) -> ChunkHeader:
     if zero != _ZERO or kind not in (KIND_ZSTD, KIND_STORED, KIND_FOOTER):
         raise ValueError("no chunk starts here")
     if raw_length > CHUNK_BYTES_MAX or stored_length > CHUNK_BYTES_MAX:
-        raise ValueError("the length of the chunk is impossible")
+        raise ValueError("the length of the chunk is invalid")
     return ChunkHeader(kind, raw_length, stored_length, crc)

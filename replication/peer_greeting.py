@@ -135,9 +135,13 @@ class NodeIdentity:
         if greeting.receiver != self.name:
             raise GreetingRefused(f"{greeting.sender} looks for a node named {greeting.receiver}, this is {self.name}")
         if greeting.sender == self.name:
-            raise GreetingRefused(f"a node named {self.name} speaks to a node of that name: names have to differ")
+            raise GreetingRefused(
+                f"a node named {self.name} is connecting to a node of the same name; each node needs a unique name"
+            )
         if expected is not None and greeting.sender != expected:
-            raise GreetingRefused(f"{expected} was dialed, and {greeting.sender} answered: its address is another's")
+            raise GreetingRefused(
+                f"{expected} was dialed, and {greeting.sender} answered: the address belongs to another node"
+            )
         self._check_levels(greeting)
         return Introduction(
             greeting.sender,

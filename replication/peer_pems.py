@@ -59,4 +59,4 @@ def check_pems(tls: PeerTls) -> None:
         try:
             context.load_verify_locations(paths[part])
         except ssl.SSLError as error:
-            raise PemUnusable(part, f"{paths[part]} holds no certificate (PEM) of an authority: {error}") from error
+            raise PemUnusable(part, f"{paths[part]} holds no certificate (PEM) of a CA: {error}") from error

@@ -121,7 +121,7 @@ class ClusterSecret:
         except DecodeError:
             raise SecretUnknown("the answer is not a redan.raft.v1.ChallengeResponse") from None
         if len(theirs) != NONCE_BYTES:
-            raise SecretUnknown(f"the number of the node that answers has {len(theirs)} bytes, not {NONCE_BYTES}")
+            raise SecretUnknown(f"the nonce of the responding node has {len(theirs)} bytes, not {NONCE_BYTES}")
         proofs = zip((PROOF_KEY, ALTERNATE_PROOF_KEY), self._proofs(DIALS, name, mine, theirs), strict=False)
         return Proof(((NAME_KEY, name), (NONCE_KEY, theirs), *proofs), self._proofs(ANSWERS, name, mine, theirs))
 
@@ -130,9 +130,9 @@ class ClusterSecret:
     def challenge(self, name: str, nonce: bytes) -> bytes:
         """Issue a nonce for a caller's next call, in exchange for the caller's own. Raise Unproven."""
         if not _NAME.fullmatch(name):
-            raise Unproven("it gives no name that a node can have")
+            raise Unproven("it sent an invalid node name")
         if len(nonce) != NONCE_BYTES:
-            raise Unproven(f"its number has {len(nonce)} bytes, and {NONCE_BYTES} are wanted")
+            raise Unproven(f"its nonce has {len(nonce)} bytes, and {NONCE_BYTES} are wanted")
         now_s = monotonic()
         issued = self._issued
         while issued and (len(issued) >= ISSUED_MAX or next(iter(issued.values())).until_s < now_s):
@@ -151,7 +151,7 @@ class ClusterSecret:
             raise Unproven("it has no cluster secret, and this node has one")
         issued = self._issued.pop(mine, None)
         if issued is None or issued.until_s < monotonic():
-            raise Unproven("its proof of the cluster secret comes late, or a second time")
+            raise Unproven("its proof of the cluster secret is late or repeated")
         offered = [one for one in (proof, _value_of(given, ALTERNATE_PROOF_KEY)) if isinstance(one, bytes)]
         signed = issued.name, issued.nonce, mine
         for expected, own in zip(self._proofs(DIALS, *signed), self._proofs(ANSWERS, *signed), strict=True):

@@ -385,7 +385,7 @@ class PeerServicer:
         if peer.incarnation < latest:
             raise GreetingRefused(
                 f"{peer.name} started again since: this start has number {peer.incarnation}, and {latest} was here "
-                "before; if its clock was set back, let it start once more when it is right"
+                "before; if its clock was set back, correct it and restart that node"
             )
         self._incarnations.pop(peer.name, None)
         self._incarnations[peer.name] = peer.incarnation

@@ -266,7 +266,7 @@ class Peers:
         """Open a Forward stream to a peer, greeted, on a connection of its own. Raises LinkBroken."""
         address = self.address_of(peer)
         if not address:
-            raise LinkBroken(f"nobody knows where {peer} is")
+            raise LinkBroken(f"the address of {peer} is unknown")
         try:
             channel = await self._dialer.channel(address)
         except OSError as error:
@@ -398,7 +398,7 @@ class Peers:
         try:
             address = self.address_of(peer)
             if not address:
-                raise TransferFailed(f"nobody knows where {peer} is")
+                raise TransferFailed(f"the address of {peer} is unknown")
             await self._snapshots.send(peer, address, snapshot)
             ok = True
             self._on_event(PeerEvent.SNAPSHOT_SENT, peer, "")

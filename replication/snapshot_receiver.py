@@ -158,7 +158,7 @@ class SnapshotReceiver:
         """
         receiver = self.for_repair(header.greeting.sender) if header.is_repair else self
         if receiver is None:
-            raise TransferRefused(f"this node does not wait for the state of {header.greeting.sender}")
+            raise TransferRefused(f"this node is not expecting a snapshot from {header.greeting.sender}")
         await receiver._receive(header, read, write)
 
     async def _receive(self, header: raft_pb2.SnapshotHeader, read: Read, write: Write) -> None:
@@ -281,7 +281,7 @@ def _chunk(raw: bytes) -> raft_pb2.SnapshotChunk:
     except DecodeError:
         raise TransferRefused("the request is not a redan.raft.v1.TransferSnapshotRequest") from None
     if request.WhichOneof("part") != "chunk":
-        raise TransferRefused("behind the header of a snapshot only chunks follow")
+        raise TransferRefused("only chunks may follow the header of a snapshot")
     return request.chunk
 
 

@@ -304,7 +304,7 @@ class _Scan:
             index, term = decode_restart(record)
             if index > self._snapshot[0]:
                 raise _InconsistentError(
-                    f"the log begins behind a snapshot at index {index}, but the newest one is at {self._snapshot[0]}"
+                    f"the log begins after a snapshot at index {index}, but the newest one is at {self._snapshot[0]}"
                 )
             self._terms.runs = [(index, term)]
             self._last_index = index

@@ -96,7 +96,7 @@ def _encode_with_protobuf(messages: Sequence[Message], digest: StateDigest | Non
     for message in messages:
         encoder = _ENCODERS.get(type(message))
         if encoder is None:
-            raise TypeError(f"{type(message).__name__} does not travel in a request")
+            raise TypeError(f"{type(message).__name__} cannot be sent in a request")
         encoded = add()
         encoded.term = message.term
         encoder(message, encoded)
@@ -215,13 +215,13 @@ def _decode_with_protobuf(content: bytes) -> Batch:
         position, end = _payloads_place(content)
         request = _parse(content[end:])
         if request.payloads:
-            raise WireError("the payloads stand in two places")
+            raise WireError("the request has two payload fields")
     else:
         request = _parse(content)
         source = request.payloads
         end = len(source)
     if request.HasField("greeting"):
-        raise WireError("a greeting stands only in the first request of a stream")
+        raise WireError("only the first request of a stream may have a greeting")
     messages: list[Message] = []
     for encoded in request.messages:
         body = encoded.WhichOneof("body")
@@ -265,9 +265,9 @@ def _payloads_place(content: bytes) -> tuple[int, int]:
         if byte < 0x80:
             break
     else:
-        raise WireError("the length of the payloads has no end")
+        raise WireError("the length of the payloads is truncated")
     if length > len(content) - position:
-        raise WireError(f"the payloads end {length - (len(content) - position)} bytes behind the request")
+        raise WireError(f"the payloads end {length - (len(content) - position)} bytes after the end of the request")
     return position, position + length
 
 
@@ -286,14 +286,14 @@ def _decode_append(encoded: raft_pb2.Message, source: bytes, position: int, end:
     for entry in body.entries:
         index += 1
         if not term <= entry.term <= encoded.term:
-            raise WireError(f"entry {index} of term {entry.term} stands after term {term} in term {encoded.term}")
+            raise WireError(f"entry {index} of term {entry.term} follows term {term} in term {encoded.term}")
         term = entry.term
         kind = entry.kind - 1
         if not 0 <= kind < KIND_COUNT:
             raise WireError(f"entry {index} is of kind {kind + 1}, which this version does not know")
         stop = position + entry.payload_bytes
         if stop > end:
-            raise WireError(f"the payload of entry {index} ends {stop - end} bytes behind the payloads")
+            raise WireError(f"the payload of entry {index} ends {stop - end} bytes after the end of the payloads")
         entries.append(Entry(term, index, kind, _checked("stamp", entry.stamp_ms), source[position:stop]))
         position = stop
     _checked("index", index)

@@ -88,7 +88,7 @@ async def adopt(sources: ShardSources, endpoints: Sequence[str], *, is_confirmed
 async def _state_of(source: Source) -> backup_pb2.ReadShardsResponse:
     await source.refresh()
     if not (await source.shards()).plan:
-        raise UsageError(f"{source.endpoint} is no shard: its data has no plan")
+        raise UsageError(f"{source.endpoint} is not a shard: its data has no slot plan")
     await source.adopt(0, b"")
     return await source.shards(with_slots=True)
 

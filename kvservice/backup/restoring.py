@@ -116,7 +116,7 @@ def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:
     if problems := catalog.problems():
         raise DamageError(f"{moment} cannot be restored: {'; '.join(problems)}; {_restorable(catalog)}")
     if not catalog.snapshots:
-        raise UsageError("the target holds no finished backup; `redan backup` resumes one that broke off")
+        raise UsageError("the target holds no finished backup; `redan backup` resumes one that was interrupted")
     if not earlier:
         place = "before the oldest snapshot"
     elif earlier == catalog.snapshots:
@@ -141,7 +141,7 @@ async def _write_snapshot(archive: Archive, snapshot: Snapshot, path: Path, memb
             done += len(part)
             report.progress("restoring the snapshot", done, snapshot.size_bytes, "bytes")
         if not copy.parser.is_finished:
-            raise DamageError(f"{snapshot.folder} does not end as a snapshot does")
+            raise DamageError(f"{snapshot.folder} is truncated or is not a snapshot")
         await file.flush()
         await asyncio.to_thread(sync_file, file.fileno())
 

@@ -77,7 +77,7 @@ def _credentials(given: Mapping[str, str]) -> dict[str, str]:
     keys = {name: given[name] for name in KEY_VARIABLES if given.get(name)}
     for name, value in keys.items():
         if not value.isprintable():
-            raise UsageError(f"{name} has a line end or a control character in it")
+            raise UsageError(f"{name} contains a line break or a control character")
     return {name.lower(): value for name, value in keys.items()}
 
 

@@ -95,7 +95,7 @@ class ShardArchives:
         store = self.root.store
         if (content := await store.get(RECORD)) is None:
             if await store.sizes(FOLDER):
-                raise DamageError(f"{RECORD} is missing, so it is not known which shards a moment needs")
+                raise DamageError(f"{RECORD} is missing, so the shards that existed at that time are unknown")
             return None
         try:
             self.history = msgspec.convert(decode_checked(content), History)

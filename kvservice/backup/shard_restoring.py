@@ -56,7 +56,7 @@ async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) ->
     if archives.is_only_root:
         return [Part(HOME, root, moment, path, os.urandom(16))] if choice.shard in (None, HOME) else []
     if moment is not None and not moment.is_time:
-        raise UsageError("each shard has its own log, so an index names no moment of the cluster; use --to-time")
+        raise UsageError("each shard has its own log, so one index cannot be restored on all shards; use --to-time")
     if (latest_ms := archives.latest_ms()) is None:
         raise UsageError(
             "the target holds no finished backup of all shards; --shard with --alone restores a single one"

@@ -149,7 +149,7 @@ class Source:
 
     def _checked(self, content: bytes, crc32c: int) -> bytes:
         if google_crc32c.value(content) != crc32c:
-            raise NodeError(f"{self.endpoint}: a message was damaged on its way")
+            raise NodeError(f"{self.endpoint}: a message was corrupted in transit")
         return content
 
     @contextmanager

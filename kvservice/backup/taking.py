@@ -246,7 +246,7 @@ class Backup:
         if not is_same:
             raise UsageError(
                 f"the cluster's log differs from that in {self._archive.store.target} at index {span.last_index}; "
-                "if the cluster was set back to an earlier state, name a new target"
+                "if the cluster was restored to an earlier state, name a new target"
             )
 
     # -- the snapshot -------------------------------------------------------------------------------------------------

@@ -56,7 +56,7 @@ def parse_time(text: str, now: datetime) -> int:
             "write a time such as 2026-03-01T14:30:00Z, '2026-03-01 15:30 +01:00', 14:30, '10m ago' or 1772375400"
         ) from None
     if first != second:
-        raise ValueError("the change of summer time skips or repeats this local time; add an offset, such as +02:00")
+        raise ValueError("a daylight saving change skips or repeats this local time; add an offset, such as +02:00")
     return first
 
 

@@ -154,7 +154,7 @@ class _Translation:
     def _take(self, field: str, directive: Directive) -> None:
         setting, value = SETTINGS[field], directive.value
         if setting.secret and value != bare(value):
-            raise directive.refusal("a password cannot begin or end with a blank")
+            raise directive.refusal("a password cannot begin or end with a space")
         if setting.kind == "choice":
             value = _WORDS.get(directive.name, {}).get(value.lower(), value.lower())
             if value.endswith("-lrm"):

@@ -36,7 +36,7 @@ class Directive(NamedTuple):
     def value(self) -> str:
         """The only argument. Raises ConfigError if there are more."""
         if len(self.arguments) > 1:
-            raise self.refusal("takes one value; quote a value with blanks, and give a comment a line of its own")
+            raise self.refusal("takes one value; quote a value with spaces, and give a comment a line of its own")
         return self.arguments[0]
 
     def refusal(self, reason: str) -> ConfigError:

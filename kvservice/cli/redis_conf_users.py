@@ -30,7 +30,7 @@ def declared_users(lines: list[Directive], requirepass: str) -> DeclaredUsers:
     for line in lines:
         name, *words = (argument.encode() for argument in line.arguments)
         if name.split() != [name]:
-            raise line.refusal("the name of a user cannot be empty or have blanks")
+            raise line.refusal("the name of a user cannot be empty or contain spaces")
         if name in users:
             raise line.refusal(f"the user '{name.decode()}' is declared twice")
         try:

@@ -117,10 +117,10 @@ def _statement_of(words: list[bytes]) -> Statement:
     keyword, *rest = words
     keyword = keyword.lower()
     if keyword not in (b"if", b"then", b"else"):
-        raise ValueError(f"{escaped(words[0])} is none of if, then and else")
+        raise ValueError(f"{escaped(words[0])} is not if, then or else")
     if keyword != b"if":
         if not rest:
-            raise ValueError(f"a command is missing behind {keyword.decode()}")
+            raise ValueError(f"a command is missing after {keyword.decode()}")
         return Statement(keyword, rest)
     match rest:
         case [_, b"exists" | b"missing"]:

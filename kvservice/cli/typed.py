@@ -36,7 +36,7 @@ def _decode_escape(found: re.Match[bytes]) -> bytes:
         return _NAMED[code]
     if len(code) < 3:
         shown = found[0].decode("utf-8", "backslashreplace")
-        raise ValueError(f'{shown} is no escape: there are \\\\, \\", \\n, \\r, \\t, \\xHH, \\uHHHH and \\UHHHHHHHH')
+        raise ValueError(f'{shown} is not a valid escape; use \\\\, \\", \\n, \\r, \\t, \\xHH, \\uHHHH and \\UHHHHHHHH')
     number = int(code[1:], 16)
     return bytes([number]) if code[:1] == b"x" else chr(number).encode("utf-8", "surrogatepass")
 
@@ -51,7 +51,7 @@ def words_of(line: bytes) -> list[bytes]:
     while at < len(line):
         found = _WORD.match(line, at)
         if found is None:
-            raise ValueError(f"quotes do not match behind {line[:at].decode('utf-8', 'backslashreplace')!r}")
+            raise ValueError(f"unbalanced quotes after {line[:at].decode('utf-8', 'backslashreplace')!r}")
         quoted, literal, bare = found.groups()
         words.append(unescaped(quoted) if quoted is not None else literal if literal is not None else bare)
         at = found.end()

@@ -122,7 +122,7 @@ class Administration:
         # Wait briefly: a newly elected leader has not heard from every follower yet.
         if not is_forced and not await _until(lambda: answering() > len(voters) // 2, ANSWER_SECONDS):
             raise QuorumAtRisk(
-                f"without {name}, {answering()} of {len(voters)} voters would answer, and that is no majority; "
+                f"without {name}, {answering()} of {len(voters)} voters would answer, which is not a majority; "
                 "bring the others back first, or force it"
             )
         if name == self._members.name:
@@ -225,7 +225,7 @@ class Administration:
             node.change([change], done)
             error = await asyncio.wait_for(outcome, COMMIT_SECONDS)
         except TimeoutError:
-            raise CommitTimeout("the change is not committed yet, and may still be: look at the members") from None
+            raise CommitTimeout("the change is not committed yet, and may still be; check the member list") from None
         except Exception as refused:
             error = refused
         if error is not None:

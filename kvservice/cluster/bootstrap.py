@@ -166,7 +166,7 @@ def _follow(
     if newcomer.name not in newest.configuration.members:
         if newest.leader:
             raise BootstrapRefused(
-                f"{newcomer.name} is no member of the cluster {newest.cluster_id} "
+                f"{newcomer.name} is not a member of the cluster {newest.cluster_id} "
                 f"({_members_of(newest.configuration)}); to add it, start it with --join instead of --initial-cluster"
             )
         return None

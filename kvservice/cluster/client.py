@@ -125,7 +125,7 @@ class ClusterClient:
                     if monotonic() >= leaderless_s + LEADER_SECONDS:
                         break
         if problem.reason == NOT_LEADER and is_open:
-            raise CallFailed(f"{problem}; but an attempt before had no answer: look at the members", problem.reason)
+            raise CallFailed(f"{problem}; but an earlier attempt got no reply; check the member list", problem.reason)
         raise problem
 
 

@@ -67,9 +67,9 @@ def decode(encoded: bytes) -> ClusterMeta:
     try:
         version, cluster_id, configuration, index, founders, is_quarantined, term, latest = _DECODER.decode(encoded)
     except msgspec.MsgspecError as error:
-        raise ValueError(f"not a charter: {error}") from error
+        raise ValueError(f"invalid cluster metadata: {error}") from error
     if version != VERSION:
-        raise ValueError(f"a charter of version {version}, this program knows version {VERSION}")
+        raise ValueError(f"the cluster metadata has version {version}, this program knows version {VERSION}")
     return ClusterMeta(
         cluster_id, membership.decode(configuration), index, founders, is_quarantined, term, membership.decode(latest)
     )

@@ -100,4 +100,4 @@ class ChangeInProgress(NotAppliedError):
     """Another membership change, or a leadership transfer, is in progress."""
 
     reason = "CHANGE_IN_PROGRESS"
-    default_text = "another change of the members is under way; try again"
+    default_text = "another membership change is in progress; try again"

@@ -265,7 +265,7 @@ class Repair:
         if trusted not in members:
             raise UnknownMember(f"'{trusted}' is not a member; members are {', '.join(members)}")
         if self._is_asked or any(status.order is not None for status in self._statuses().values()):
-            raise ChangeInProgress("another repair is under way; try again when it has ended")
+            raise ChangeInProgress("another repair is in progress; try again when it has ended")
         self._is_asked = True
         try:
             return await self._bring_all_to(trusted)

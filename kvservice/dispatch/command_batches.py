@@ -158,4 +158,4 @@ def _may_be_batched(spec: CommandSpec) -> bool:
 
 
 def _unexpected(_session: Session, _text: bytes) -> None:
-    raise AssertionError("there is no front")
+    raise AssertionError("the compiled Redis server is not running")

@@ -119,7 +119,7 @@ class BackupService:
         """Stream a new snapshot, or resume an earlier one at an offset."""
         self._authorize(context)
         if request.offset > request.resume.size_bytes:
-            raise InvalidField("offset", "is behind the end of the file that is resumed")
+            raise InvalidField("offset", "is beyond the end of the file that is resumed")
         # Raises Loading: a node that is still loading may not know its ACL users yet.
         serving_node(self._replica)
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._backend.header())
@@ -194,7 +194,7 @@ class BackupService:
             path = await new_snapshot(self._replica)
         described = await asyncio.to_thread(_describe, path)
         if request.HasField("resume") and described != request.resume:
-            raise NotKept("this node's snapshot of that entry is another file")
+            raise NotKept("this node has a different snapshot file for that entry")
         return path, described
 
 

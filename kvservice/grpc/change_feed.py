@@ -281,7 +281,7 @@ class ChangeFeedService:
             if start <= self._now:
                 return
             if self._machine.request_ids.knows(name):
-                raise NotReached(f"the log has {self._machine.index} entries, and none of number {start[0]}")
+                raise NotReached(f"the log has {self._machine.index} entries, so it has no entry {start[0]}")
             await sleep(POLL_SECONDS)
         raise Loading("this node is far behind the leader")
 

@@ -115,7 +115,7 @@ def check_range(asked: kv_pb2.KeyRange, config: Config) -> tuple[bytes, bytes | 
     first = check_key(asked.first, "range.first", config)
     end = check_key(asked.end, "range.end", config)
     if end and end <= first:
-        raise InvalidField("range.end", "is not behind range.first")
+        raise InvalidField("range.end", "must be greater than range.first")
     return first, end or None
 
 

@@ -64,7 +64,7 @@ class HashExpiryCalls:
         condition = known(EXPIRE_CONDITIONS, request.condition, "condition")
         option, *time = _expiry(request, "persist", b"PERSIST")
         if condition and request.persist:
-            raise InvalidField("condition", "cannot go together with persist")
+            raise InvalidField("condition", "cannot be combined with persist")
         args = [EXPIRE_COMMANDS[option], key, *time, *condition, *fields]
         results = list_of(await self._backend.once(context, request, args))
         return kv_pb2.HashExpireResponse(header=self._backend.header(), applied=[result > 0 for result in results])

@@ -135,7 +135,7 @@ class KeyValueService:
                 args = [b"PEXPIREAT", key, b"%d" % deadline_ms(request.expire_at, "expire_at"), *condition]
             case "persist" if request.persist:
                 if condition:
-                    raise InvalidField("condition", "cannot go together with persist")
+                    raise InvalidField("condition", "cannot be combined with persist")
                 args = [b"PERSIST", key]
             case _:
                 raise InvalidField("expiry", "one of ttl, expire_at and persist is required")

@@ -143,7 +143,7 @@ class MigrationService:
             raise error
         spec = self._table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:
-            raise RequestError("the command is about one node")
+            raise RequestError("the command applies to a single node")
         if spec.level_for(args) > self._backend.replica.machine.level:
             raise RequestError(NewerVersionNeeded.default_text)
         return spec

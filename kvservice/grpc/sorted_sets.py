@@ -77,7 +77,7 @@ class SortedSetCalls:
         if by is None:
             args = [b"ZREM", key, *check_values(request.members[:], "members", self._config)]
         elif request.members:
-            raise InvalidField("members", "cannot go together with a range")
+            raise InvalidField("members", "cannot be combined with a range")
         else:
             args = [REMOVALS[by], key, *_bounds(request, self._config)]
         removed = integer_of(await self._backend.once(context, request, args))
@@ -115,7 +115,7 @@ class SortedSetCalls:
                 args += [b"BYSCORE" if by == "score" else b"BYLEX", b"LIMIT", b"%d" % request.offset]
                 args.append(b"%d" % (request.limit or -1))
             elif request.limit or request.offset:
-                raise InvalidField("limit" if request.limit else "offset", "cannot go together with a range by rank")
+                raise InvalidField("limit" if request.limit else "offset", "cannot be combined with a range by rank")
         if request.reverse:
             args.append(b"REV")
         if by == "text":

@@ -67,7 +67,7 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
     match compare.WhichOneof("target"):
         case "exists":
             if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
-                raise InvalidField(f"{field}.result", "goes with value and version only")
+                raise InvalidField(f"{field}.result", "applies only to value and version")
             return Comparison(PRESENT if compare.exists else ABSENT, key)
         case "value":
             if compare.result not in WORDS:
@@ -75,7 +75,7 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
             return Comparison(WORDS[compare.result], key, check_value(compare.value, f"{field}.value", config))
         case "lock_token":
             if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
-                raise InvalidField(f"{field}.result", "goes with value and version only")
+                raise InvalidField(f"{field}.result", "applies only to value and version")
             return Comparison(HELD, key, b"%d" % compare.lock_token)
         case "version":
             if compare.result not in VERSION_WORDS:
@@ -92,7 +92,9 @@ def _commands(
     for position, command in enumerate(commands):
         args = command.args[:]
         if command.request_id:
-            raise InvalidField(f"{field}[{position}].request_id", "must be empty: the call has one for all")
+            raise InvalidField(
+                f"{field}[{position}].request_id", "must be empty: set it once, on the enclosing request"
+            )
         error = refusal(args, config, table)
         try:
             spec = None if error is not None else table.spec_for(args)

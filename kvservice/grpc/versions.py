@@ -62,7 +62,7 @@ async def read_with_version(session: ApiSession, table: CommandTable, key: bytes
         version, type_name = list_of(found)
         if version is not None and type_name == read_as:
             return Versioned(version, type_name, succeeded(content))
-    raise Overloaded("the key changes its type faster than it can be read")
+    raise Overloaded("the type of the key changed during every attempt to read it")
 
 
 async def _run(session: ApiSession, command: Args) -> list[Any]:

@@ -1,7 +1,7 @@
 """Garbage collector settings for a process that holds millions of keys.
 
 The containers of the keyspace cannot form reference cycles, and are hidden from the collector (structures/untracked).
-The other long-lived objects are frozen, so that a full collection stays short. `bench.features.gc_pauses` measures it.
+The other long-lived objects are frozen, so that a full collection stays short.
 
 Each grpc.aio call leaves a cycle behind: a self-referencing closure in its handler lookup. So the young generation is
 kept small. With a threshold of 50,000, collecting those cycles takes 27 to 110 ms, on all nodes at once.

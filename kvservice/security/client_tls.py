@@ -133,7 +133,7 @@ def end_of(certificate: str) -> float:
     end = certificate.index("-----END CERTIFICATE-----", begin)
     found = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(certificate[begin:end] + "-----END CERTIFICATE-----"))
     if found is None:
-        raise ValueError("the certificate does not say how long it is valid")
+        raise ValueError("the certificate has no validity period")
     text = found[1].decode()
     # Years of two digits are those from 1950 to 2049.
     century = "" if len(text) == FULL_TIME else "20" if text < "50" else "19"

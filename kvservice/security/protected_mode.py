@@ -40,7 +40,7 @@ class ProtectedMode(RequestError):  # noqa: N818 - named as the rest of the tree
     reason = "PROTECTED_MODE"
     default_text = (
         "protected mode: no password is set, so only callers on the node's own machine are served. Set a password "
-        "(--requirepass-file), or turn protected mode off (--protected-mode no) where the network is closed to others"
+        "(--requirepass-file), or turn protected mode off (--protected-mode no) if the network is private"
     )
 
 

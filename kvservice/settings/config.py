@@ -490,7 +490,9 @@ class Config(BaseModel):
         if names and self.name not in names:
             raise ValueError(f"initial_cluster names {', '.join(names)}, and this node's name is '{self.name}'")
         if self.join and len(names) > 1:
-            raise ValueError("join and initial_cluster: a node is a first member of a cluster or joins it later")
+            raise ValueError(
+                "join and initial_cluster: set only one of them; a node either starts a cluster or joins one"
+            )
         if self.join and self.peer_addr.host in ANY_HOSTS and self.advertise_peer_addr is None:
             raise ValueError(
                 f"join: the members would be told that this node is at {self.peer_addr}; set advertise_peer_addr"
@@ -528,7 +530,7 @@ class Config(BaseModel):
             raise ValueError("cluster_tls_addr needs tls_cert and tls_key")
         if self.tls_cert is not None and self.tls_auth_clients == "yes" and self.tls_ca is None:
             raise ValueError(
-                "tls_auth_clients is yes, so clients have to show a certificate: name its authorities in tls_ca, "
+                "tls_auth_clients is yes, so clients have to show a certificate: set tls_ca to their CA certificates, "
                 "or set tls_auth_clients to no"
             )
 

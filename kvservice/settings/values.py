@@ -149,7 +149,7 @@ def parse_listening(value: object) -> HostPort:
         return value
     addresses = [parse_address(part) for part in str(value).split(",")]
     if len({address.port for address in addresses}) > 1:
-        raise ValueError("several ports; the addresses of a listener have one")
+        raise ValueError("several ports; all addresses of a listener must have the same port")
     host, *others = dict.fromkeys(address.host for address in addresses)
     return HostPort(host, addresses[0].port, tuple(others))
 
@@ -267,7 +267,7 @@ def parse_members(value: object) -> tuple[ClusterMember, ...]:
     for kind, values in (("name", [member.name for member in members]), ("address", [str(m.address) for m in members])):
         for value in values:
             if values.count(value) > 1:
-                raise ValueError(f"the {kind} {value} stands twice")
+                raise ValueError(f"the {kind} {value} is listed twice")
     return tuple(members)
 
 

@@ -127,7 +127,7 @@ class Reload:
     def start(self) -> Pending:
         """Begin; the reply is OK or what went wrong. Raises RequestError while a snapshot is being written."""
         if self._reloaded is not None:
-            raise RequestError("a reload is under way already")
+            raise RequestError("a reload is already in progress")
         machine = self._runner.machine
         if machine.is_paused:
             raise RequestError("a long command is being applied; try again when it has ended")
@@ -180,13 +180,13 @@ class Reload:
             while reloaded.is_caught_up and slot < SLOTS and perf_counter() < deadline:
                 # Both are at the same index, and later entries are applied to both, so a compared slot stays equal.
                 if not reloaded.failure and not ours.has_same_slot(reloaded.machine, slot):
-                    raise ReloadFailed(f"keys of slot {slot} are not as they were saved")
+                    raise ReloadFailed(f"keys of slot {slot} differ from those that were saved")
                 slot += 1
             if reloaded.failure:
                 raise ReloadFailed(reloaded.failure)
             if slot == SLOTS and reloaded.is_caught_up:
                 if not ours.is_equal(reloaded.machine):
-                    raise ReloadFailed("the digests of the histories differ")
+                    raise ReloadFailed("the state digests differ")
                 return
             await asyncio.sleep(PAUSE_SECONDS)
 

@@ -268,7 +268,7 @@ class SnapshotLoader:
         self.load_parts(parts)
         for answer in answers:
             if self._request_ids.knows(answer.request_id):
-                raise SnapshotDataDamaged("a request is answered twice")
+                raise SnapshotDataDamaged("a request id occurs twice")
             self._request_ids.load(answer)
         for code, record in records:
             if code not in CLASSES_BY_CODE:
@@ -276,7 +276,7 @@ class SnapshotLoader:
             try:
                 self._tables.load(code, record)
             except (TypeError, ValueError) as error:
-                raise SnapshotDataDamaged(f"no record of its table: {error}") from error
+                raise SnapshotDataDamaged(f"invalid table record: {error}") from error
         if end is not None:
             counts, self.chain = end
             self._check_counts(counts)
@@ -289,7 +289,7 @@ class SnapshotLoader:
             if index >= len(self._databases):
                 raise TooFewDatabases(index, len(self._databases))
             if not (index >= 0 and 0 <= slot < SLOTS):
-                raise SnapshotDataDamaged(f"no place for database {index}, slot {slot}")
+                raise SnapshotDataDamaged(f"there is no database {index}, slot {slot}")
             _load_part(self._databases[index], slot, values, expiries, others)
 
     def _check_counts(self, counts: dict[int, int]) -> None:
@@ -321,5 +321,5 @@ def _load_part(
                 return
             plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         except (ArithmeticError, TypeError, ValueError) as error:
-            raise SnapshotDataDamaged(f"no value of the kind {code}: {error}") from error
+            raise SnapshotDataDamaged(f"invalid value of type {code}: {error}") from error
     db.load_slot(slot, plain, expiries)  # type: ignore[arg-type]  # every None is replaced by now

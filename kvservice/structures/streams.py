@@ -419,7 +419,7 @@ class Stream:
                 self.idempotence = Idempotence(DURATION_S, IDS_MAX)
             self.idempotence.load(name, {each: int.from_bytes(entry_id, "big") for each, entry_id in ids})
         else:
-            raise ValueError(f"no piece of a stream: {kind!r}")
+            raise ValueError(f"unknown part of a stream: {kind!r}")
 
     def _group_of(self, name: bytes) -> Group:
         """Return a group, creating it if a piece is loaded without the earlier ones."""

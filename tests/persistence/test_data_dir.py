@@ -179,7 +179,7 @@ def test_a_flipped_bit_anywhere_in_meta_is_damage_or_changes_nothing() -> None:
             assert found == expected
 
 
-NO_META = "it is no JSON object with format and crc32c"
+NO_META = "it is not a JSON object with format and crc32c"
 
 
 @pytest.mark.parametrize(

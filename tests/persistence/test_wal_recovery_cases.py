@@ -144,7 +144,7 @@ def test_case_e_a_whole_frame_that_continues_another_one_is_damage() -> None:
     assert last == frames_of(other, path)[-1]
     swapped = disk.content(path)[: last.offset] + other.content(path)[last.offset :]
     disk.put(path, swapped)
-    assert refuse(disk, "does not continue the one before it").offset == last.offset
+    assert refuse(disk, "does not continue the previous one").offset == last.offset
 
 
 def switch_cut_at(step: str) -> FaultyDisk:
@@ -288,7 +288,7 @@ def unseal(disk: FaultyDisk) -> None:
     ("case", "harm", "match"),
     [
         ("J", drop_middle, "1 segments are missing"),
-        ("J", duplicate, "is there twice"),
+        ("J", duplicate, "occurs twice"),
         ("I", swap, "the name does not"),
         ("K", unseal, "a later segment exists"),
         ("L", stale, "stale or swapped"),

@@ -179,11 +179,11 @@ async def test_no_call_is_answered_without_a_proof_or_with_one_that_was_used(tmp
 
         assert await refusal(()) == f"n1 refuses {UNNAMED}: it has no cluster secret, and this node has one"
         spoken = ((NAME_KEY, "a b"), (NONCE_KEY, b"0" * NONCE_BYTES), (PROOF_KEY, b""))
-        assert "comes late, or a second time" in await refusal(spoken)
+        assert "is late or repeated" in await refusal(spoken)
         proof = await ClusterSecret(SECRET).prove(channel, "n2", 30)
         assert n1.secret is not None
         n1.secret.accept(proof.metadata)
-        assert "comes late, or a second time" in await refusal(proof.metadata)
+        assert "is late or repeated" in await refusal(proof.metadata)
 
 
 def answered(secret: ClusterSecret, name: str = "n2") -> tuple[tuple[str, str | bytes], ...]:
@@ -197,7 +197,7 @@ def test_a_number_counts_once() -> None:
     secret = ClusterSecret(SECRET)
     metadata = answered(secret)
     assert len(secret.accept(metadata)) == NONCE_BYTES
-    with pytest.raises(Unproven, match="a second time"):
+    with pytest.raises(Unproven, match="repeated"):
         secret.accept(metadata)
 
 
@@ -209,7 +209,7 @@ def test_a_number_counts_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s += peer_secret.ISSUED_SECONDS
     secret.accept(early)
     now_s += 0.001
-    with pytest.raises(Unproven, match="comes late"):
+    with pytest.raises(Unproven, match="is late"):
         secret.accept(late)
 
 
@@ -241,7 +241,7 @@ def test_a_number_of_the_wrong_length_is_refused(nonce: bytes) -> None:
 @pytest.mark.parametrize("name", ["", "a b", "n2\n", "x" * 64, "x" * 1_000_000])
 def test_a_name_that_no_node_can_have_is_refused_and_not_kept(name: str) -> None:
     secret = ClusterSecret(SECRET)
-    with pytest.raises(Unproven, match="gives no name that a node can have"):
+    with pytest.raises(Unproven, match="sent an invalid node name"):
         secret.challenge(name, b"m" * NONCE_BYTES)
     assert not secret._issued
 
@@ -250,7 +250,7 @@ def test_a_name_that_no_node_can_have_is_refused_and_not_kept(name: str) -> None
     ("answer", "text"),
     [
         (b"\xff", "the answer is not a redan.raft.v1.ChallengeResponse"),
-        (b"", "the number of the node that answers has 0 bytes, not 32"),
+        (b"", "the nonce of the responding node has 0 bytes, not 32"),
         (raft_pb2.ChallengeResponse(nonce=b"0" * 33).SerializeToString(), "has 33 bytes, not 32"),
     ],
     ids=["garbage", "nothing", "too long"],

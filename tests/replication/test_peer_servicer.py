@@ -193,8 +193,8 @@ async def spoken_to(node: PeerNode, *requests: bytes) -> tuple[grpc.StatusCode, 
         ([b"GET / HTTP/1.1\r\n\r\n"], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
         ([hello(sender="n2")], grpc.StatusCode.FAILED_PRECONDITION, "names have to differ"),
         ([hello(), b"\xff\xff\xff"], grpc.StatusCode.INVALID_ARGUMENT, "n9 sent no message"),
-        ([hello(), hello()], grpc.StatusCode.INVALID_ARGUMENT, "only in the first request"),
-        ([hello(), b"\x22\xff\xff\xff\xff\x7fabc"], grpc.StatusCode.INVALID_ARGUMENT, "behind the request"),
+        ([hello(), hello()], grpc.StatusCode.INVALID_ARGUMENT, "only the first request"),
+        ([hello(), b"\x22\xff\xff\xff\xff\x7fabc"], grpc.StatusCode.INVALID_ARGUMENT, "after the end of the request"),
     ],
 )
 async def test_bytes_that_are_no_message_end_their_stream_with_a_reason_and_reach_nobody(

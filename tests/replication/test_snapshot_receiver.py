@@ -86,10 +86,10 @@ class Received:
         (lambda content: chunk(content + bytes(9), 0, len(content) + 9), "does not fit"),
         (lambda content: chunk(b"", 0), "a chunk of 0 bytes at offset 0 does not fit"),
         (lambda content: b"\xff\xff", "not a redan.raft.v1.TransferSnapshotRequest"),
-        (lambda content: b"", "only chunks follow"),
+        (lambda content: b"", "only chunks may follow"),
         (
             lambda content: raft_pb2.TransferSnapshotRequest(header=header(content)).SerializeToString(),
-            "only chunks follow",
+            "only chunks may follow",
         ),
     ],
 )

@@ -262,7 +262,7 @@ def test_the_log_goes_on_behind_a_received_snapshot() -> None:
     assert again.recover(80, 3) == LogEnd(82, 4, HardState(3, "n2")._replace(term=4, vote=""), 1082, 80, RUNS_BEHIND_80)
     assert list(again.entries(81, 82)) == [entry(81, term=3), entry(82, term=4)]
     for snapshot_index in (0, 50, 79):
-        with pytest.raises(Damaged, match=f"behind a snapshot at index 80, but the newest one is at {snapshot_index}"):
+        with pytest.raises(Damaged, match=f"after a snapshot at index 80, but the newest one is at {snapshot_index}"):
             again.recover(snapshot_index, 1)
 
 

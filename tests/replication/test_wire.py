@@ -140,11 +140,11 @@ def changed(raw: bytes, change: str) -> bytes:
     [
         ("m.append_entries.entries[0].kind = 0", "entry 10 is of kind 0"),
         ("m.append_entries.entries[1].kind = 4", "entry 11 is of kind 4, which this version does not know"),
-        ("m.append_entries.entries[0].term = 4", "entry 10 of term 4 stands after term 3 in term 3"),
-        ("m.append_entries.entries[1].term = 2", "entry 11 of term 2 stands after term 3"),
-        ("m.append_entries.entries[0].payload_bytes = 99", "ends 88 bytes behind the payloads"),
+        ("m.append_entries.entries[0].term = 4", "entry 10 of term 4 follows term 3 in term 3"),
+        ("m.append_entries.entries[1].term = 2", "entry 11 of term 2 follows term 3"),
+        ("m.append_entries.entries[0].payload_bytes = 99", "ends 88 bytes after the end of the payloads"),
         ("m.append_entries.entries[1].payload_bytes = 1", "5 bytes of payload belong to no entry"),
-        ("r.payloads = b''", "ends 5 bytes behind the payloads"),
+        ("r.payloads = b''", "ends 5 bytes after the end of the payloads"),
         ("m.append_entries.previous_index = 2**64 - 1", "is beyond"),
         ("m.append_entries.previous_index = 2**63 - 2", "is beyond"),
         ("m.append_entries.commit_index = 2**63", "the commit index 9223372036854775808 is beyond"),
@@ -153,7 +153,7 @@ def changed(raw: bytes, change: str) -> bytes:
         ("m.term = 2**63", "the term"),
         ("m.group = 1", "consensus group 1 is not known"),
         ("m.ClearField('append_entries')", "no body"),
-        ("r.greeting.sender = 'n1'", "a greeting stands only in the first request"),
+        ("r.greeting.sender = 'n1'", "only the first request"),
         ("r.state_digest.index = 2**63", "the index"),
         ("m.heartbeat.commit_index = 2**63; r.payloads = b''", "the commit index"),
         ("m.heartbeat.leader_commit = 2**63; r.payloads = b''", "the leader's commit index"),
@@ -183,7 +183,7 @@ def test_payloads_that_lie_about_their_length_are_refused_before_anything_is_cop
 def test_payloads_in_two_places_are_refused() -> None:
     raw = encode_request([append(b"first", b"second")])
     twice = raw + raft_pb2.ExchangeRequest(payloads=b"third").SerializeToString()
-    with pytest.raises(WireError, match="two places"):
+    with pytest.raises(WireError, match="two payload fields"):
         decode_request(twice)
 
 

@@ -62,7 +62,7 @@ def test_a_certificate_that_cannot_be_used_is_refused_as_a_setting(
         (tls._replace(certificate=none), f"--peer-tls-cert: {none} cannot be read: No such file or directory"),
         (tls._replace(key=none), f"--peer-tls-key: {none} cannot be read: No such file or directory"),
         (tls._replace(authority=tmp_path), f"--peer-tls-ca: {tmp_path} cannot be read: Is a directory"),
-        (tls._replace(authority=tls.key), f"--peer-tls-ca: {tls.key} holds no certificate (PEM) of an authority: "),
+        (tls._replace(authority=tls.key), f"--peer-tls-ca: {tls.key} holds no certificate (PEM) of a CA: "),
         (tls._replace(key=other.key), f"--peer-tls-cert: {tls.certificate} and {other.key} are no certificate (PEM) "),
     ):
         assert serve_command(("--data-dir", str(tmp_path / "n1"), *options(given)), {}) == 2

@@ -35,7 +35,7 @@ from kvservice.structures import ExpiringHash, Hash
 VALUES_COUNT_MAX: Final = INT64_MAX // 2
 OF_NAMED: Final = "O(N) where N is the number of fields named"
 _OF_ALL: Final = "O(N) where N is the number of fields"
-_OF_ANSWERED: Final = "O(N) where N is the number of fields answered"
+_OF_ANSWERED: Final = "O(N) where N is the number of fields returned"
 
 command = CommandGroup("hash")
 

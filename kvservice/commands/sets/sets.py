@@ -28,7 +28,7 @@ POPPED: Final = b"REDAN.SPOPPED"
 DRAINED: Final = b"REDAN.SDRAINED"
 """What the log records for an SPOP in a script: the members that it drew, or that it took all of them."""
 _OF_NAMED: Final = "O(N) where N is the number of members named"
-_OF_ANSWERED: Final = "O(N) where N is the number of members answered"
+_OF_ANSWERED: Final = "O(N) where N is the number of members returned"
 
 command = CommandGroup("set")
 

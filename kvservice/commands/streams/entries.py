@@ -39,7 +39,7 @@ command = CommandGroup("stream")
     "[idmp<IDMPAUTO=pid | IDMP=idmp(pid iid)>@8.6.0] [trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | "
     "~=approximately:token>] threshold [LIMIT=count:integer@6.2.0])] id-selector<*=auto-id:token | id> "
     "data(field value)+", "write denyoom fast", keys="RW update", since="5.0.0", level=2,
-    complexity="O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
+    complexity="O(N) where N is the number of entries trimmed",
     tips="nondeterministic_output", find_level=level_of,
 )  # fmt: skip
 def xadd(ctx: Context, args: Args) -> Reply:

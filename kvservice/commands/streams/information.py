@@ -183,7 +183,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
 
 @command(
     "xinfo|stream key:0 [FULL=full([COUNT=count:integer])]", "readonly", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of groups, consumers and entries answered",
+    complexity="O(N) where N is the number of groups, consumers and entries returned",
 )  # fmt: skip
 def about_stream(ctx: Context, args: Args) -> Reply:
     """Describes a stream."""

@@ -55,9 +55,7 @@ class TooMuchWritten(RequestError):  # noqa: N818 - named like the other errors
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "SCRIPT_WRITES_TOO_MUCH"
-    default_text = (
-        f"the script writes more than {WRITTEN_BYTES_MAX >> 20} MiB, which is the limit for one; nothing of it was done"
-    )
+    default_text = f"the script writes more than {WRITTEN_BYTES_MAX >> 20} MiB, the limit; none of it was applied"
 
 
 class NoRoom(Exception):  # noqa: N818 - not an error yet

@@ -87,7 +87,7 @@ async def run_line(call: Call, body: LineRequest) -> LineResult:
 def _arguments(line: str) -> Args:
     # The words of a second command would become arguments of the first, such as more keys for a DEL.
     if "\n" in line.strip() or "\r" in line.strip():
-        raise RequestError('Send one command at a time. Write a line end in a value as "\\n".')
+        raise RequestError('Send one command at a time. Write a line break in a value as "\\n".')
     args = split_inline(line.encode())
     if args is None:
         raise RequestError("A quote is not closed, or there is no space after a closing quote.")
@@ -106,7 +106,7 @@ def _check_connection(call: Call, args: Args) -> None:
         advice = (
             "redis-cli, or EVAL to run commands atomically" if name in (b"MULTI", b"EXEC", b"WATCH") else "redis-cli"
         )
-        raise RequestError(f"{shown} needs a connection that stays open, and here each line runs alone. Use {advice}.")
+        raise RequestError(f"{shown} needs a connection that stays open, and the console has none. Use {advice}.")
 
 
 def _check_wait(spec: CommandSpec, args: Args) -> None:

@@ -140,7 +140,7 @@ async def expire_key(call: Call, query: KeyQuery, body: ExpireRequest) -> Expire
     elif body.ttl_ms is not None:
         command = [b"PEXPIRE", key, b"%d" % body.ttl_ms, *condition]
     elif condition:
-        raise InvalidField("only_if", "cannot go together with a null ttl_ms")
+        raise InvalidField("only_if", "cannot be combined with a null ttl_ms")
     else:
         command = [b"PERSIST", key]
     return ExpireResult(await _run_unless_changed(call, command, body.version) == 1)

@@ -212,7 +212,7 @@ def refused(call: ServerCall, args: Args) -> Reply:
 
 @command(
     "cluster|countkeysinslot slot:integer", "stale", since="3.0.0",
-    complexity="O(N) where N is the number of keys in the slot that have a deadline",
+    complexity="O(N) where N is the number of keys in the slot that expire",
 )  # fmt: skip
 def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     """Counts the keys of a slot."""

@@ -24,14 +24,14 @@ command = CommandGroup("transactions", plane=Plane.SERVER)
 
 
 def _taken_before(_call: ServerCall, _args: Args) -> Reply:
-    raise AssertionError("dispatch takes it when it is admitted")
+    raise AssertionError("this command is handled at admission, and never runs")
 
 
 command.add(_taken_before, "multi", _AT_ANY_TIME, since="1.2.0", needs_connection=True, summary="Begins a transaction.")
 
 
 @command(
-    "exec", "noscript loading stale skip_slowlog", since="1.2.0", complexity="Depends on commands in the transaction",
+    "exec", "noscript loading stale skip_slowlog", since="1.2.0", complexity="O(N) where N is what its commands do",
     needs_connection=True,
 )  # fmt: skip
 def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
@@ -43,11 +43,12 @@ def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
 
 
 command.add(
-    _taken_before, "discard", _AT_ANY_TIME, since="2.0.0", complexity="O(N), when N is the number of queued commands",
+    _taken_before, "discard", _AT_ANY_TIME, since="2.0.0", complexity="O(N) where N is the number of commands",
     quick=True, needs_connection=True, summary="Discards the commands that were queued since MULTI.",
 )  # fmt: skip
 command.add(
-    _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=2, complexity="O(1) for every key.",
+    _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=2,
+    complexity="O(N) where N is the number of keys named",
     quick=True, needs_connection=True, summary="Makes the next EXEC fail if one of the keys changes.",
 )  # fmt: skip
 

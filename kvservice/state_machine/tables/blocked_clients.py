@@ -452,7 +452,7 @@ class BlockedClientTable:
             case _:
                 wait = _wait_of(record)
                 if wait.name in self._waits:
-                    raise ValueError("a wait that is there")
+                    raise ValueError("a blocked client occurs twice")
                 self._add(wait)
 
     def take(self, other: BlockedClientTable) -> None:

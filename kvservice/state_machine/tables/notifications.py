@@ -87,7 +87,7 @@ class NotificationTable:
             case [str(letters), int(watched_ms), int(since_ms)]:
                 self.letters, self.watched_ms, self.since_ms = letters, watched_ms, since_ms
             case _:
-                raise ValueError("nobody who listens")
+                raise ValueError("invalid subscriber record")
         self.on_use()
 
     def take(self, other: NotificationTable) -> None:

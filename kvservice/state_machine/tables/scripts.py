@@ -129,7 +129,7 @@ class Scripts:
         """Add a script of a snapshot."""
         source, is_lasting = record
         if type(source) is not bytes or type(is_lasting) is not bool:
-            raise ValueError("a script is a source, and whether it is to stay")
+            raise ValueError("a script record must have a source and a flag")
         self.keep(source, is_lasting, LEVEL_3)
 
     def take(self, other: Scripts) -> None:

@@ -188,7 +188,7 @@ class ShardTable:
             case ["in", int(source), bytes(name), bytes(chunk)]:
                 self.inboxes.setdefault(source, Inbox(name, [])).chunks.append(chunk)
             case _:
-                raise ValueError("no record of a shard")
+                raise ValueError("invalid shard record")
         self._digest = None
 
     def take(self, other: ShardTable) -> None:

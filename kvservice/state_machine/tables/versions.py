@@ -227,7 +227,7 @@ class VersionTable:
             ):
                 self._add(KeyVersion(index, key, version, noted_ms))
             case _:
-                raise ValueError("no version of a key")
+                raise ValueError("invalid key version record")
 
     def take(self, other: VersionTable) -> None:
         """Replace the content with that of another table."""

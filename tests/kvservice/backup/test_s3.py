@@ -96,7 +96,7 @@ def test_what_keeps_a_bucket_out_of_reach_is_said_in_one_line(
         ("s3://b", {"AWS_ACCESS_KEY_ID": "tester"}, "set AWS_SECRET_ACCESS_KEY"),
         ("s3://b", {"AWS_ROLE_ARN": "role", "AWS_WEB_IDENTITY_TOKEN_FILE": " "}, "no credentials"),
         ("s3://b", {"AWS_PROFILE": "work"}, "credentials cannot be read"),
-        ("s3://b", {**KEYS, "AWS_SESSION_TOKEN": "secret-word\nmore"}, "AWS_SESSION_TOKEN has a line end"),
+        ("s3://b", {**KEYS, "AWS_SESSION_TOKEN": "secret-word\nmore"}, "AWS_SESSION_TOKEN contains a line break"),
         ("s3://b", {**KEYS, "AWS_ENDPOINT_URL": ""}, "AWS_ENDPOINT_URL must be"),
         ("s3://b", {**KEYS, "AWS_ENDPOINT_URL": "127.0.0.1:9000"}, "AWS_ENDPOINT_URL must be"),
         ("s3://b", {**KEYS, "AWS_ENDPOINT_URL": "http://me:secret-word@127.0.0.1"}, "without a password"),

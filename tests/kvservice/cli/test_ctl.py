@@ -218,7 +218,7 @@ async def test_an_attempt_that_was_cut_off_may_have_been_carried_out(
     answers.append(status_of(NotTheLeader("", "")))
     async with stand_in(RemoveMember=lambda _: answers.pop(0)) as node:
         assert await ctl("remove", "n3", "--endpoint", node) == 1
-    assert "nothing was changed; but an attempt before had no answer: look at the members" in capsys.readouterr().err
+    assert "nothing was changed; but an earlier attempt got no reply; check the member list" in capsys.readouterr().err
 
 
 async def test_status_names_members_that_do_not_answer_and_states_that_differ(

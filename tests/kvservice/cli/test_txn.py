@@ -85,10 +85,10 @@ async def test_lines_come_from_a_file_and_replies_lose_nothing(
 @pytest.mark.parametrize(
     ("lines", "said"),
     [
-        (("set a 1",), "line 1: set is none of if, then and else"),
+        (("set a 1",), "line 1: set is not if, then or else"),
         (("then SET a 1", "if a is 1"), "line 2: if takes KEY = VALUE"),
-        (("then",), "line 1: a command is missing behind then"),
-        (('then SET a "1',), "line 1: quotes do not match behind 'then SET a'"),
+        (("then",), "line 1: a command is missing after then"),
+        (('then SET a "1',), "line 1: unbalanced quotes after 'then SET a'"),
         (('then SET a "\\q"',), "line 1: \\q is no escape"),
         (("# nothing",), "there is nothing to do"),
         (("then GET a", "--file", "x"), "lines exclude --file"),

@@ -103,7 +103,7 @@ def test_c_the_configuration_is_that_of_the_member_who_knows_most() -> None:
 
 def test_d_who_was_removed_is_refused_and_told_how_to_come_back() -> None:
     without = Configuration(("n1", "n3"))
-    with pytest.raises(BootstrapRefused, match=r"n2 is no member .* start it with --join"):
+    with pytest.raises(BootstrapRefused, match=r"n2 is not a member .* start it with --join"):
         decided(settled("n1", configuration=without), settled("n3"))
     # Without a leader the member may only lag behind.
     assert decided(settled("n1", configuration=without, leader=""), None) is None
@@ -226,5 +226,5 @@ def test_a_charter_comes_back_whole_and_other_bytes_are_refused() -> None:
     )
     assert decode(encode(cluster_meta)) == cluster_meta
     for wrong in (b"", b"\x00", b"\x98\x09\xa0\xc4\x00\x00\x80\xc2\x00\xc4\x00", encode(cluster_meta)[:-1]):
-        with pytest.raises(ValueError, match=r"charter"):
+        with pytest.raises(ValueError, match="cluster metadata"):
             decode(wrong)

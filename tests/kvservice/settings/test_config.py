@@ -82,7 +82,7 @@ def test_members_are_names_with_addresses_each_once() -> None:
     assert [str(member) for member in parse_members("n1=a:1, n2=b:2")] == ["n1=a:1", "n2=b:2"]
     with pytest.raises(ValueError, match="twice"):
         parse_members("n1=a:1,n1=b:2")
-    with pytest.raises(ValueError, match="the address a:1 stands twice"):
+    with pytest.raises(ValueError, match="the address a:1 is listed twice"):
         parse_members("n1=a:1,n2=a:1")
     for unreachable in ("n2=a:0", "n2=0.0.0.0:1", "n2=[::]:1"):
         with pytest.raises(ValueError, match="an address that others cannot connect to; name a host, and a port"):

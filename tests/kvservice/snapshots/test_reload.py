@@ -124,7 +124,7 @@ async def test_a_difference_is_told_and_changes_nothing(line: str, damage: Any) 
     replies = bench.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
-    assert "are not as they were saved" in str(replies[0].cause)
+    assert "differ from those that were saved" in str(replies[0].cause)
     assert any(values is slot for values in bench.machine.databases[0].values), "the old keys stay"
     assert not bench.runner.before_entry
 
@@ -187,7 +187,7 @@ async def test_one_at_a_time_and_not_while_a_snapshot_is_written() -> None:
     bench = ReloadBench()
     bench.write("SET k text")
     replies = bench.begin()
-    with pytest.raises(RequestError, match="under way already"):
+    with pytest.raises(RequestError, match="already in progress"):
         bench.reload.start()
     await until(lambda: bool(replies))
     saved: list[Reply] = []

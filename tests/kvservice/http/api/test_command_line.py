@@ -102,7 +102,7 @@ def test_no_shape_of_reply_makes_a_long_text():
         ('SET k "v"w', "no space after"),
         (" ", "empty"),
         ("DEL a\nGET k", "one command at a time"),
-        ("multi", "MULTI needs a connection that stays open, and here each line runs alone. Use redis-cli, or EVAL"),
+        ("multi", "MULTI needs a connection that stays open, and the console has none. Use redis-cli, or EVAL"),
         ("SUBSCRIBE c", "SUBSCRIBE needs a connection"),
         ("client setname me", "CLIENT SETNAME needs a connection"),
         ("AUTH secret", "Sign in"),

@@ -228,5 +228,5 @@ def test_what_no_node_writes_is_refused_in_a_snapshot(records: list[object]) -> 
     table = VersionTable()
     for record in records[:-1]:
         table.load(record)
-    with pytest.raises(ValueError, match="no version"):
+    with pytest.raises(ValueError, match="invalid key version"):
         table.load(records[-1])
