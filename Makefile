@@ -1,5 +1,5 @@
-# `make run` serves. `make test`, `make test-all` and `make nightly` test, each more than the one before; tests/README.md
-# says what. `make help` lists the rest.
+# `make run` starts a node. `make test`, `make test-all` and `make nightly` run increasingly large test suites; see
+# tests/README.md. `make help` lists the other targets.
 # `make run` and `make test` need Python 3.11 or later, and make.
 # Everything else goes into .venv and build, at the versions of the lock files.
 
@@ -29,7 +29,7 @@ SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/kvservice/http/a
 # Number of failovers of a cluster, and of kills of a single node, in the nightly run.
 FAILOVERS ?= 200
 KILLS ?= 200
-# How many times more generated conversations the nightly run compares with Redis than `make test` does.
+# Factor, relative to `make test`, for the number of random command sequences that the nightly run compares with Redis.
 CONVERSATIONS ?= 21
 # Duration of the nightly checker run, in minutes.
 MINUTES ?= 60
@@ -37,9 +37,9 @@ MINUTES ?= 60
 SEED ?= 1000
 RUNS ?= 1000
 HOURS ?= 0.1
-# Runs with three shards, each of which takes many times as long.
+# Number of nightly simulations with three shards, which take much longer than those with one.
 SHARD_RUNS ?= 40
-# The duration of fuzzing for each parser, and its seed, which the output names.
+# Seconds of fuzzing per parser, and the seed, which is printed in the output.
 FUZZ_SECONDS ?= 600
 FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
@@ -47,8 +47,8 @@ NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations n
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
 	test-sanitizers fuzz soak
 
-# `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
-# of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
+# Tests of each client interface that `make test-all` repeats with the Python fallbacks. The tests of persistence, released
+# data and the compiled modules already cover both. `make nightly` runs everything both ways.
 FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
 	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
 	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
@@ -61,8 +61,7 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_wire_compiled.py
 
 export PYTHON
-# Byte code is kept, also where the caller's environment forbids it: tests start hundreds of nodes, each of which would
-# compile for a second.
+# Always write .pyc files: tests start hundreds of nodes, and each would otherwise spend a second compiling.
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
@@ -91,7 +90,7 @@ test: check-and-core pytest-basic ## Lint, types and the main tests, which need 
 check-and-core: install
 	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage .venv/.collected
 
-# The first import of the tests compiles them, which every worker of pytest would otherwise do at the same time.
+# Collects the tests once to write their .pyc files, so that the pytest workers do not all compile them at once.
 .venv/.collected: | install
 	$(BIN)/python -m pytest --collect-only >/dev/null || true
 	@touch $@
@@ -101,7 +100,7 @@ pytest-basic: install
 	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: test-all
-test-all: ## The same and all other tests, as CI runs them; needs root and every tool, and skips nothing
+test-all: ## `make test` and all other tests of CI; needs root and every tool, and skips nothing
 	.ci/run
 
 # The tests of one job of CI, apart from those of `make test`.
@@ -281,7 +280,7 @@ pytest: install ## Tests of your choice: PYTEST_ARGS="tests/persistence -k torn"
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
-pytest-python: install ## The same without the compiled modules, and with a new interpreter for each node
+pytest-python: install ## Like `make pytest`, but without the compiled modules, and with a new interpreter for each node
 	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
@@ -289,7 +288,7 @@ test-clients: client-unit-tests ## Test the clients in all languages through a f
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: ## Also other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
+nightly: ## test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
@@ -329,15 +328,19 @@ soak: install bench-tools ## Three nodes with large data under real programs, 40
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: debian-bench ## Compare three nodes with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
+bench-cluster: debian-bench ## Compare three nodes with three of etcd, 10 minutes, needs Go; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
+.PHONY: bench-features
+bench-features: debian-bench bench-tools ## Large data, backups, shards and more, 35 minutes; BENCH_ARGS="--only NAME"
+	$(BIN)/python -m bench.features $(BENCH_ARGS)
+
 .PHONY: bench-decisions
-bench-decisions: debian-bench ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-bench bench-tools ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs
-bench-docs: install ## Fill the figures of docs from bench/results
+bench-docs: install ## Update the figures in docs from bench/results
 	$(BIN)/python -m bench.render
 
 .PHONY: wheels

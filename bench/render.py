@@ -2,7 +2,7 @@
 
 Usage: python -m bench.render [--check]. Between ``<!-- figures: NAME -->`` and ``<!-- /figures -->`` stands what NAME
 means: a result file, or ``compare`` or ``apps`` with one of its parts. ``apps headlines`` is the few figures that the
-README shows.
+README shows. ``origin`` says where the results were measured.
 
 Guarantees: rendering the same results again changes nothing; --check writes nothing and ends with 1 if a page is stale.
 Leaves to the caller: the words around the tables.
@@ -14,7 +14,7 @@ import argparse
 import json
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -23,10 +23,9 @@ from bench.apps import tables as apps
 from bench.lib.comparison import figure_table, load_table
 from bench.lib.experiment import Cell, table_text
 from bench.lib.report import RESULTS, ROOT
-from bench.redis.compare import SECTIONS, TITLES
 
 PAGES: Final = ("README.md", "docs/performance.md", "docs/decisions.md")
-LOADS: Final = ("throughput", "limits", "connections", "commands", "feeds", "grpc", "servers")
+LOADS: Final = ("commands", "limits", "connections", "feeds", "servers")
 """Parts whose figures are loads: one row for each."""
 APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "one-node": partial(apps.beside_peers, nodes=1),
@@ -49,6 +48,8 @@ def render_page(text: str, results: Path = RESULTS) -> str:
 
 def figures_of(name: str, results: Path) -> str:
     """Return the Markdown that a name means."""
+    if name == "origin":
+        return "\n\n".join(sorted({origin(machine) for machine in environments(results)}))
     source, _, part = name.partition(" ")
     try:
         content: dict[str, Any] = json.loads((results / f"{source}.json").read_text())
@@ -57,27 +58,23 @@ def figures_of(name: str, results: Path) -> str:
     if source == "compare":
         return compared(content["runs"], part)
     if source == "apps":
-        rounds = content["settings"]["rounds"]
-        return f"{APPS[part](content)}\n\nMedians of {rounds} rounds. {origin(content['environment'])}"
-    texts = "\n\n".join(map(table_text, tables_of(content)))
-    return f"{texts}\n\n{origin(content['environment'])}"
+        return APPS[part](content)
+    return "\n\n".join(map(table_text, tables_of(content)))
+
+
+def environments(results: Path) -> Iterator[dict[str, Any]]:
+    """Yield the environment of every result, and of every section that was run on its own."""
+    for path in results.glob("*.json"):
+        content = json.loads(path.read_text())
+        yield from (run["environment"] for run in content.get("runs", {"": content}).values())
 
 
 def compared(runs: dict[str, Any], part: str) -> str:
     """Return one part of the comparison with redis-server."""
-    blocks: list[str] = []
-    for section in SECTIONS:
-        if section not in runs:
-            continue
-        figures = runs[section]["figures"]
-        chosen = [figure for figure in figures if figure["section"] == part]
-        if chosen:
-            settings = runs[section]["settings"]
-            title = f"{TITLES[part]}:\n\n" if part in TITLES else ""
-            made = load_table(chosen) if part in LOADS else figure_table(chosen)
-            said = f"Medians of {settings['rounds']} rounds. {origin(runs[section]['environment'])}"
-            blocks.append(f"{title}{made}\n\n{said}")
-    return "\n\n".join(blocks) or NOT_YET
+    chosen = [figure for run in runs.values() for figure in run["figures"] if figure["section"] == part]
+    if not chosen:
+        return NOT_YET
+    return load_table(chosen) if part in LOADS else figure_table(chosen)
 
 
 def tables_of(content: dict[str, Any]) -> list[dict[str, Any]]:
@@ -105,13 +102,13 @@ def flattened(figures: dict[str, Any], before: str = "") -> dict[str, Cell]:
 def origin(machine: dict[str, Any]) -> str:
     """Return when and where figures were measured, and whether the machine had other work."""
     versions = machine["versions"]
-    servers = ", ".join(f"{name} {versions[name]}" for name in ("redis-server", "valkey-server") if name in versions)
     words = (
-        f"Measured {machine['date']} at {machine['commit']} on {machine['cores']} cores of {machine['cpu']}, "
-        f"{machine['system']}, {machine['file_system']}; Python {versions['python']}, {servers}."
+        f"Measured on {machine['date'].split()[0]} at commit {machine['commit']}, on {machine['cores']} cores of "
+        f"{machine['cpu']}, with {machine['system']}, {machine['file_system']} and Python {versions['python']}, beside "
+        f"Redis {versions['redis-server']}, Valkey {versions['valkey-server']} and etcd {versions['etcd']}."
     )
-    if machine["load_at_start"] > machine["cores"] / 2:
-        words += f" The machine had other work (load {machine['load_at_start']:g}): only ratios mean something."
+    if machine["busy_cores"] > machine["cores"] / 2:
+        words += " The machine had other work."
     return f"*{words}*"
 
 

@@ -27,7 +27,7 @@ from bench.apps.first_script import measure_first_scripts
 from bench.apps.loads import COMMANDS, LOADS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
-from bench.lib.report import environment, program_version, significant, write
+from bench.lib.report import environment, significant, write
 
 Say = Callable[[str], None]
 ROUNDS: Final = 5
@@ -191,7 +191,6 @@ def main(arguments: list[str]) -> int:
         print(f"{monotonic() - started:6.0f} s  {text}", file=sys.stderr, flush=True)
 
     machine = environment()
-    machine["versions"] |= {program.name: program_version(str(program), r"v=(\S+)") for program in PEERS.values()}
     machine["versions"]["python of the nodes"] = interpreter.description()
     result = measure(options, say)
     settings = {"rounds": options.rounds, "seconds": options.seconds}

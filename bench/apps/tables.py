@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from bench.apps.loads import COMMANDS, LOADS
-from bench.lib.experiment import Cell, cell_text
+from bench.lib.experiment import Cell, Table, cell_text
 from bench.lib.report import median, table
 
 Result = dict[str, Any]
@@ -41,6 +41,17 @@ def follower_beside_leader(result: Result) -> str:
             rows.append([load.title, *rates, _ratio(follower, leader), _spread(follower, leader), *costs])
     head = ["Load", "Leader, /s", "Follower, /s", "Ratio", "In the rounds", "Leader, µs", "Follower, µs"]
     return _table(head, rows)
+
+
+def with_delays(result: Result, shared: Result) -> Table:
+    """Return the rates of three nodes beside the faster peer, and with all clients on one connection."""
+    rows: list[list[Cell]] = []
+    for name, load in LOADS.items():
+        if ours := _find(result, name, "redan", 3):
+            faster, on_one = _faster_peer(result, name, 3), _find(shared, name, "redan", 3)
+            rates = [_median(series, "rates") for series in (faster, ours)]
+            rows.append([load.title, *rates, _ratio(ours, faster), _spread(ours, faster), _median(on_one, "rates")])
+    return Table("", ["Load", "Faster peer, /s", "Redan, /s", "Ratio", "In the rounds", "One connection, /s"], rows)
 
 
 def first_scripts(result: Result) -> str:

@@ -1,1 +1,1 @@
-"""Three nodes of Redan compared with three of etcd (``python -m bench.cluster``), and election times."""
+"""Three nodes of Redan compared with three of etcd."""

@@ -6,23 +6,24 @@ for a planned hand-over, in which writes may go on, it is the longest time witho
 
 Guarantees: both sides meet the same faults under the same client; a node that was killed or stopped is whole again
 before the next fault. Percentiles are of all faults of a kind.
-Leaves to the caller: how many faults there are.
 Reference: shared by both sides, the client's own pace bounds the resolution: 5 ms for each node.
 """
 
 from __future__ import annotations
 
+import argparse
 import signal
 import subprocess
-from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 from threading import Lock, Thread
 from time import monotonic, sleep, time_ns
 from types import TracebackType
-from typing import Final, Literal, NamedTuple, Self
+from typing import Final, Literal, Self
 
-from bench.lib.clusters import Cluster
+from bench.lib.clusters import SIDES, Cluster, make_cluster
+from bench.lib.experiment import Cell, Table, progress, publish
+from bench.lib.go_load import build
 from bench.lib.report import percentile
 
 Fault = Literal["killed", "silent", "planned"]
@@ -32,17 +33,6 @@ STEADY_SECONDS: Final = 0.3
 AROUND_NS: Final = 1_000_000_000
 """How far around a planned hand-over the longest pause is looked for."""
 LEADER_SECONDS_MAX: Final = 20.0
-
-
-class Gaps(NamedTuple):
-    """Gaps of one kind of fault, in ms."""
-
-    fault: Fault
-    milliseconds: list[float]
-
-    def at(self, percent: float) -> float:
-        """Return a percentile."""
-        return percentile(sorted(self.milliseconds), percent)
 
 
 class Writer:
@@ -92,10 +82,10 @@ class Writer:
         self._thread.join(5)
 
 
-def measure_faults(program: Path, cluster: Cluster, fault: Fault, count: int) -> Gaps:
-    """Cause one kind of fault ``count`` times and return the gaps."""
+def measure_faults(program: Path, cluster: Cluster, fault: Fault, count: int) -> list[float]:
+    """Cause one kind of fault ``count`` times and return the gaps in ms, the shortest first."""
     with Writer(program, cluster, seconds=count * GAP_SECONDS_MAX) as writer:
-        return Gaps(fault, [_one_gap(cluster, writer, fault) / 1e6 for _ in range(count)])
+        return sorted(_one_gap(cluster, writer, fault) / 1e6 for _ in range(count))
 
 
 def _one_gap(cluster: Cluster, writer: Writer, fault: Fault) -> int:
@@ -145,10 +135,21 @@ def _wait_for_answer(writer: Writer, moment_ns: int) -> int:
     raise RuntimeError(f"no write was acknowledged within {GAP_SECONDS_MAX:g} s of the fault")
 
 
-def gap_rows(side: str, found: Sequence[Gaps]) -> list[list[str | float | int | None]]:
-    """Return one row a kind of fault: side, kind, number, p50, p90, p99, longest, in ms."""
-    return [
-        [side, gaps.fault, len(gaps.milliseconds), gaps.at(50), gaps.at(90), gaps.at(99), max(gaps.milliseconds)]
-        for gaps in found
-        if gaps.milliseconds
-    ]
+def main() -> None:
+    """Cause every kind of fault on both sides."""
+    parser = argparse.ArgumentParser(prog="python -m bench.cluster.failovers", description=__doc__)
+    parser.add_argument("--faults", type=int, default=30, help="of each kind, on each side")
+    count, program = parser.parse_args().faults, build()
+    rows: list[list[Cell]] = []
+    for fault in FAULTS:
+        for side in SIDES:
+            with make_cluster(side) as cluster:
+                cluster.start()
+                gaps = measure_faults(program, cluster, fault, count)
+            rows.append([fault, side, percentile(gaps, 50), percentile(gaps, 90), gaps[-1]])
+            progress(f"{side}, {fault}: at most {gaps[-1]:.0f} ms")
+    publish("failovers", Table("", ["Leader", "Side", "p50, ms", "p90, ms", "Longest, ms"], rows))
+
+
+if __name__ == "__main__":
+    main()

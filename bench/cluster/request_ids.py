@@ -1,4 +1,4 @@
-"""Unary gRPC writes with and without a request id, beside etcd's Put: ``python -m bench.cluster.request_ids``.
+"""gRPC writes with and without a request id, beside etcd's Put: ``python -m bench.cluster.request_ids``.
 
 Both sides have three nodes and 50 clients at the leader, and take turns in each round. Redan's Go client has its
 defaults, so it sends a request id and a deadline. A first load fills the table of request ids, as in a running cluster.
@@ -10,6 +10,7 @@ import argparse
 from typing import Final
 
 from bench.lib.clusters import Cluster, Etcd, RedanCluster
+from bench.lib.experiment import Table, publish
 from bench.lib.go_load import Target, build, run_grpc_load
 from bench.lib.report import median
 from kvservice.state_machine.tables.request_ids import REQUESTS_MAX
@@ -20,6 +21,7 @@ LOADS: Final[dict[Target, str]] = {
     "redan": "Set, stock stub",
     "redan-ids": "Set with a request id, stock stub",
     "redan-client": "Set, Redan's Go client",
+    "redan-pipeline": "Pipeline, batches of 100",
 }
 
 
@@ -28,6 +30,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.cluster.request_ids", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0)
+    parser.add_argument("--filled", type=int, default=REQUESTS_MAX, help="request ids that the first load sends")
     options, program = parser.parse_args(), build()
 
     def rate(cluster: Cluster, target: Target) -> float:
@@ -42,14 +45,15 @@ def main() -> None:
         etcd.start()
         redan.start()
         written = 0.0
-        while written < REQUESTS_MAX:
+        while written < options.filled:
             written += rate(redan, "redan-ids") * options.seconds
         rates: dict[Target, list[float]] = {target: [] for target in LOADS}
         for number in range(options.rounds):
             for target in reversed(LOADS) if number % 2 else LOADS:
                 rates[target].append(rate(etcd if target == "etcd" else redan, target))
-    for target, title in LOADS.items():
-        print(f"{title:36}{median(rates[target]):9,.0f}/s{median(rates[target]) / median(rates['etcd']):7.2f}")
+    medians = {target: median(each) for target, each in rates.items()}
+    rows = [(title, medians[target], medians[target] / medians["etcd"]) for target, title in LOADS.items()]
+    publish("request_ids", Table("", ["Load", "Writes/s", "Ratio to etcd"], rows))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,25 @@
-"""``python -m bench.decisions`` runs the measurements behind docs/decisions.md."""
+"""``python -m bench.decisions`` runs the measurements behind docs/decisions.md, in the order of that page."""
 
 import sys
+from typing import Final
 
-from bench.decisions.run_all import main
+from bench.lib.suite import Suite
+
+SUITE: Final = Suite(
+    "bench.decisions",
+    {
+        "shards": "--quick",
+        "ttl_index": "--keys 20000",
+        "recovery": "--quick",
+        "runtimes": "--quick",
+        "protocols": "--quick",
+        "fsync_modes": "--quick",
+        "second_copy": "--quick",
+        "eviction": "--keys 5000 --reads 20000",
+        "memory_or_disk": "--quick",
+        "placement": "--quick",
+    },
+)
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(SUITE.main())

@@ -11,6 +11,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from time import monotonic, sleep
 from typing import Final
 
@@ -18,7 +19,6 @@ from bench.lib.experiment import Table, run
 from bench.lib.load import Command, requests_for, run_load
 from bench.lib.report import ROOT, median
 from bench.lib.servers import Redan, free_port
-from bench.redis.grpc_rates import run_client
 
 Run = Callable[[], tuple[float, float, float | None]]
 """Returns rate, operations, and the client's processor time for one in us, if it is known."""
@@ -50,24 +50,14 @@ def resp(server: Redan, command: Command, pipeline: int, seconds: float) -> Run:
     return act
 
 
-def grpc(server: Redan, kind: str, seconds: float) -> Run:
-    """Return a run of the gRPC client."""
+def client_program(name: str, port: int, kind: str, seconds: float) -> Run:
+    """Return a run of grpc_client or http_client."""
 
     def act() -> tuple[float, float, float | None]:
-        found = run_client(server.grpc_port, kind, seconds)
-        return found["rate"], found["operations"], found["client_cpu_us"]
-
-    return act
-
-
-def http(server: HttpRedan, kind: str, seconds: float) -> Run:
-    """Return a run of the HTTP client."""
-
-    def act() -> tuple[float, float, float | None]:
-        command = [sys.executable, "-m", "bench.decisions.http_client", str(server.http_port), kind, str(seconds)]
+        command = [sys.executable, "-m", f"bench.decisions.{name}", str(port), kind, str(seconds)]
         ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60 + seconds, check=False)
         if ran.returncode:
-            raise RuntimeError(f"the HTTP client failed:\n{ran.stderr[-2000:]}")
+            raise RuntimeError(f"{name} failed:\n{ran.stderr[-2000:]}")
         found = json.loads(ran.stdout)
         return found["rate"], found["operations"], found["client_cpu_us"]
 
@@ -109,26 +99,27 @@ def await_http(port: int) -> None:
 
 def measure(quick: bool) -> list[Table]:
     """Measure all ways in, for reads and for writes."""
-    seconds, rounds = (0.3, 1) if quick else (1.5, 3)
-    tables: list[Table] = []
+    seconds, rounds = (0.3, 1) if quick else (1.0, 3)
+    rows: list[list[str | float | None]] = []
     with HttpRedan() as server:
         server.start()
         await_http(server.http_port)
         with server.client() as client:
             client.fill(100_000)
+        http, grpc = (
+            partial(client_program, name, port, seconds=seconds)
+            for name, port in (("http_client", server.http_port), ("grpc_client", server.grpc_port))
+        )
         for command in COMMANDS:
             ways: dict[str, Run] = {
-                "RESP, one at a time": resp(server, command, 1, seconds),
+                "RESP": resp(server, command, 1, seconds),
                 "RESP, pipeline 16": resp(server, command, 16, seconds),
-                "HTTP, one at a time": http(server, "get" if command == "get" else "put", seconds),
-                "gRPC, unary": grpc(server, f"unary-{command}", seconds),
-                "gRPC Pipeline, batches of 100": grpc(server, f"pipeline-{command}-100", seconds),
-                "gRPC Pipeline, batches of 1,000": grpc(server, f"pipeline-{command}-1000", seconds),
+                "HTTP": http("get" if command == "get" else "put"),
+                "gRPC, unary": grpc(f"unary-{command}"),
+                "gRPC Pipeline, batches of 100": grpc(f"pipeline-{command}-100"),
             }
-            rows = [row(name, server, act, rounds) for name, act in ways.items()]
-            head = ["Way in", "operations/s", "server, us/operation", "client, us/operation"]
-            tables.append(Table(command.upper(), head, rows))
-    return tables
+            rows += [row(f"{command.upper()}, {name}", server, act, rounds) for name, act in ways.items()]
+    return [Table("", ["Load", "operations/s", "server, µs each", "client, µs each"], rows)]
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ from statistics import median
 from time import perf_counter
 from typing import Final, NamedTuple
 
+from bench.lib.experiment import Cell, Table, publish
 from bench.lib.report import ROOT
 from bench.lib.servers import Redan, Redis, Server
 
@@ -69,7 +70,7 @@ def one_round(redis: Redis, node: Redan, keys: int) -> dict[str, Cost]:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Backup and restore beside a start of redis-server.")
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     costs: dict[str, list[Cost]] = defaultdict(list)
     with Redis("os") as redis, Redan("os") as node:
@@ -78,19 +79,15 @@ def main() -> None:
             with server.client() as client:
                 client.fill(options.keys)
         redis.stop()
-        filled_bytes = node.rss_bytes()
         for _ in range(options.rounds):
             for name, cost in one_round(redis, node, options.keys).items():
                 costs[name].append(cost)
-        growth_bytes = peak_bytes(node) - filled_bytes
-        size_bytes = sum(part.stat().st_size for part in node.folder.glob("target/snapshots/*/*.part"))
     base = median(cost.seconds for cost in costs[LOAD])
-    print(f"| {options.keys:,} keys | time | × redis-server | processor time | peak memory |\n|---|---|---|---|---|")
+    rows: list[list[Cell]] = []
     for name, rounds in costs.items():
         seconds, cpu_seconds, peaks = zip(*rounds, strict=True)
-        times = f"{median(seconds):.2f} s | {median(seconds) / base:.2f} | {median(cpu_seconds):.2f} s"
-        print(f"| {name} | {times} | {max(peaks) / 1e6:.0f} MB |")
-    print(f"\nThe snapshot has {size_bytes / 1e6:.0f} MB. The node grew by at most {growth_bytes / 1e6:.0f} MB.")
+        rows.append([name, median(seconds), median(seconds) / base, median(cpu_seconds), max(peaks) / 2**20])
+    publish("backup", Table("", ["Step", "Seconds", "Ratio", "Processor, s", "Peak, MiB"], rows))
 
 
 if __name__ == "__main__":

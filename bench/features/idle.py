@@ -14,11 +14,12 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, NamedTuple
 
+from bench.lib.experiment import Cell, Table, progress, publish
 from bench.lib.report import SCRATCH
 from bench.lib.servers import cpu_seconds
 from kvservice.cli.local_cluster import LocalCluster
 
-SECONDS: Final = 30.0
+SECONDS: Final = 10.0
 SETTLING_SECONDS: Final = 15.0
 """After the start: the log prepares its next file, members greet each other, memory is measured."""
 START_SECONDS_MAX: Final = 60.0
@@ -47,8 +48,8 @@ def wakes_of(pid: int) -> int:
     return next(count for name, count in spent(pid).wakes.items() if name.startswith(f"{pid} "))
 
 
-def measure(nodes: int, seconds: float, *, with_threads: bool) -> None:
-    """Start nodes, leave them alone, and print what each has used."""
+def measure(nodes: int, seconds: float, *, with_threads: bool) -> list[Cell]:
+    """Start nodes and leave them alone; return the row of the one that has used the most."""
     SCRATCH.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=SCRATCH) as folder:
         cluster = LocalCluster(Path(folder), nodes)
@@ -65,25 +66,23 @@ def measure(nodes: int, seconds: float, *, with_threads: bool) -> None:
             after, passed = [spent(node.pid) for node in cluster.nodes], monotonic() - began
         finally:
             cluster.stop()
+    used: list[tuple[float, float]] = []
     for node, old, new in zip(cluster.nodes, before, after, strict=True):
-        share = (new.cpu_seconds - old.cpu_seconds) / passed
         wakes = {name: (count - old.wakes.get(name, 0)) / passed for name, count in new.wakes.items()}
-        print(
-            f"{nodes} nodes, {node.name}: {share:.2%} of a core, {sum(wakes.values()):.1f} wake-ups a second",
-            flush=True,
-        )
+        used.append((100 * (new.cpu_seconds - old.cpu_seconds) / passed, sum(wakes.values())))
         if with_threads:
-            print(*(f"    {name}: {rate:.1f}" for name, rate in wakes.items() if rate), sep="\n", flush=True)
+            progress("\n".join(f"{node.name}, {name}: {rate:.1f}" for name, rate in wakes.items() if rate))
+    return [nodes, *max(used)]
 
 
 def main() -> None:
     """Measure a node alone and a cluster of three."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("seconds", type=float, nargs="?", default=SECONDS, help="how long nodes are left alone")
-    parser.add_argument("--threads", action="store_true", help="tell the wake-ups of each thread")
+    parser.add_argument("--threads", action="store_true", help="print the wake-ups of each thread")
     arguments = parser.parse_args()
-    for nodes in (1, 3):
-        measure(nodes, arguments.seconds, with_threads=arguments.threads)
+    rows = [measure(nodes, arguments.seconds, with_threads=arguments.threads) for nodes in (1, 3)]
+    publish("idle", Table("", ["Nodes", "Busiest node, % of a core", "Its wake-ups/s"], rows))
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ a time, with the order and without. Times are processor time a key, medians of a
 
 from __future__ import annotations
 
+import argparse
 import gc
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -15,11 +16,10 @@ from sys import getsizeof
 from time import thread_time
 from typing import Any, Final
 
+from bench.lib.experiment import Cell, Table, publish
 from kvservice.keyspace.database import Clock, Database
 from persistence.compiled import load
 
-KEYS: Final = 1_000_000
-CHANGED: Final = 100_000
 GROUP: Final = 500
 SLICE_KEYS: Final = 200
 
@@ -52,25 +52,30 @@ def set_each(db: Database, commands: list[list[bytes]]) -> None:
         db.set(key, text)
 
 
-def main(show: Callable[[str], object] = print) -> None:
-    """Measure and show."""
-    rng = Random(1)
-    keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(count)] for count in (KEYS, CHANGED))
+def main() -> None:
+    """Measure and print a table."""
+    parser = argparse.ArgumentParser(prog="python -m bench.features.key_order", description=__doc__)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    count, rng = parser.parse_args().keys, Random(1)
+    keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(each)] for each in (count, count // 10))
     db = Database(0, Clock())
     set_all = partial(set_each if plain is None else plain.set_all, db)
     delete_all = db.delete_all if plain is None else lambda names: plain.delete_all(db, names)
     set_all([[b"SET", key, b"v"] for key in keys])
-    for label in ("without", "with"):
-        stored = microseconds(set_all, [[b"SET", key, b"v"] for key in new])
-        overwritten = microseconds(set_all, [[b"SET", key, b"w"] for key in keys[:CHANGED]])
-        removed = microseconds(delete_all, new)
-        show(f"{label:7} an order: new {stored:.2f} us, overwritten {overwritten:.2f} us, removed {removed:.2f} us")
-        if db.order is None:
-            spent = list(slices(db))
-            show(f"made in {sum(spent):.2f} s, the longest slice {max(spent) * 1000:.1f} ms")
-    order = db.in_order()
+
+    def changes() -> list[Cell]:
+        return [
+            microseconds(set_all, [[b"SET", key, b"v"] for key in new]),
+            microseconds(set_all, [[b"SET", key, b"w"] for key in keys[: len(new)]]),
+            microseconds(delete_all, new),
+        ]
+
+    without: list[Cell] = ["without", *changes(), None, None]
+    seconds, order = sum(slices(db)), db.in_order()
     assert order is not None
-    show(f"{(getsizeof(order.blocks) + sum(map(getsizeof, order.blocks))) / KEYS:.1f} bytes a key")
+    size = (getsizeof(order.blocks) + sum(map(getsizeof, order.blocks))) / count
+    head = ["Index", "New key, µs", "Overwrite, µs", "Delete, µs", "Building it, s", "Bytes/key"]
+    publish("key_order", Table("", head, [without, ["with", *changes(), seconds, size]]))
 
 
 if __name__ == "__main__":

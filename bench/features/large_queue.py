@@ -5,18 +5,19 @@ Usage: python -m bench.features.large_queue. It needs `make bench-tools`.
 
 from __future__ import annotations
 
+import argparse
 import os
 from contextlib import ExitStack
+from operator import truediv
 from statistics import median
 from typing import Final
 
 from bench.apps.drivers import Driver, driving
 from bench.apps.loads import LOADS
 from bench.lib.clusters import RedanCluster
+from bench.lib.experiment import Table, publish
 from bench.lib.resp_client import RespClient, encode
 
-COMPLETED: Final = 1_000_000
-ROUNDS: Final = 7
 SECONDS: Final = 2.0
 
 
@@ -37,12 +38,17 @@ def started(stack: ExitStack, completed: int) -> Driver:
 
 def main() -> None:
     """Print the rates and their ratio."""
+    parser = argparse.ArgumentParser(prog="python -m bench.features.large_queue", description=__doc__)
+    parser.add_argument("--completed", type=int, default=1_000_000)
+    parser.add_argument("--rounds", type=int, default=7)
+    options = parser.parse_args()
     with ExitStack() as stack:
-        drivers = started(stack, 0), started(stack, COMPLETED)
-        rounds = [[jobs / seconds for jobs, seconds in (each.run(SECONDS) for each in drivers)] for _ in range(ROUNDS)]
+        drivers = started(stack, 0), started(stack, options.completed)
+        rounds = [[truediv(*each.run(SECONDS)) for each in drivers] for _ in range(options.rounds)]
     empty, large = (median(rates) for rates in zip(*rounds, strict=True))
     ratio = median(large / empty for empty, large in rounds)
-    print(f"jobs a second: {empty:.0f} on an empty queue, {large:.0f} with {COMPLETED:,} completed; ratio {ratio:.2f}")
+    head = ["Empty queue, jobs/s", f"With {options.completed:,} completed jobs", "Ratio"]
+    publish("large_queue", Table("", head, [[empty, large, ratio]]))
 
 
 if __name__ == "__main__":

@@ -6,22 +6,22 @@ that the server took, and their longest waits in ms. On a busy machine the waits
 them.
 
 A second table is for Redan alone: as many hash fields expire in the same millisecond, while two further clients read
-and write one of their hashes. ``--only-expiry`` prints just that table.
+and write one of their hashes.
 """
 
 from __future__ import annotations
 
 import argparse
 import socket
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from time import perf_counter, sleep, time
 from typing import Final
 
+from bench.lib.experiment import Cell, Table, cell_text, publish
 from bench.lib.resp_client import RespClient, encode
-from bench.lib.servers import Server, Side, make_server
+from bench.lib.servers import SIDES, Server, make_server
 
 ELEMENTS_A_CALL: Final = 1000
 PING_SECONDS: Final = 0.001
@@ -30,28 +30,12 @@ BESIDE_EXPIRY: Final = (*OTHERS, (b"HSET", b"hash:0", b"other", b"value"), (b"HG
 EXPIRY_SECONDS_MAX: Final = 600
 END: Final = b"end of the reply"
 
-READS: Final = (
-    "KEYS nothing*", "SCAN 0 COUNT 10000000", "SMEMBERS set", "LRANGE list 0 -1", "HGETALL hash",
-    "HSCAN hash 0 COUNT 10000000", "XRANGE stream - +", "XREAD STREAMS stream 0", "ZRANGE zset 0 -1 WITHSCORES",
-    "SINTER set set2", "SUNION set set2", "ZUNION 2 zset set2", "SORT_RO list", "SORT_RO set BY * GET *",
-    "GEOSEARCH geo FROMLONLAT 10 50 BYRADIUS 5000 km ASC", "DUMP hash", "MULTI; KEYS nothing*; EXEC",
-    "EVAL_RO return(redis.call('KEYS','nothing*')) 0",
+COMMANDS: Final = (
+    "KEYS nothing*", "HGETALL hash", "XRANGE stream - +", "DUMP hash", "SUNIONSTORE to set set2",
+    "ZUNIONSTORE to 2 zset set2", "SORT list STORE to", "XREADGROUP GROUP group consumer STREAMS stream >",
+    "ZPOPMIN zset 10000000", "ZREMRANGEBYRANK zset2 1 -1",
 )  # fmt: skip
-WRITES: Final = (
-    "SUNIONSTORE to set set2", "SINTERSTORE to set set2", "SDIFFSTORE to set set2", "ZUNIONSTORE to 2 zset set2",
-    "ZINTERSTORE to 2 zset set2", "ZRANGESTORE to zset 0 -1", "SORT list STORE to",
-    "GEOSEARCHSTORE to geo FROMLONLAT 10 50 BYRADIUS 500 km", "MULTI; SUNIONSTORE to set set2; EXPIRE to 100; EXEC",
-    "XREADGROUP GROUP group consumer STREAMS stream >", "SPOP set2 10000000", "ZPOPMIN zset 10000000",
-    "ZREMRANGEBYRANK geo 1 -1",
-)  # fmt: skip
-
-
-def places(numbers: range) -> list[bytes]:
-    """Return the arguments of GEOADD for some members."""
-    triples = (
-        (b"%.4f" % (at * 7919 % 20011 / 1000), b"%.4f" % (40 + at % 19997 / 1000), b"%010d" % at) for at in numbers
-    )
-    return [text for triple in triples for text in triple]
+WITH_ALL_NAMES: Final = ("MGET", "SADD to", "DEL")
 
 
 def fill(client: RespClient, count: int) -> None:
@@ -66,7 +50,7 @@ def fill(client: RespClient, count: int) -> None:
         client.call(b"MSET", *[name for name in names for _ in range(2)])
         client.call(b"HSET", b"hash", *[name for name in names for _ in range(2)])
         client.call(b"ZADD", b"zset", *[text for pair in zip(scores, names, strict=True) for text in pair])
-        client.call(b"GEOADD", b"geo", *places(numbers))
+    client.call(b"COPY", b"zset", b"zset2")
     client.run_many(count, lambda number: encode(b"XADD", b"stream", b"*", b"field", b"%010d" % number))
     client.call(b"XGROUP", b"CREATE", b"stream", b"group", b"0")
 
@@ -108,15 +92,11 @@ def measure(server: Server, request: bytes) -> tuple[float, ...]:
 
 def requests(count: int) -> Iterator[tuple[str, bytes]]:
     """Yield what is measured, with its title."""
-    for line in READS + WRITES:
-        yield line, b"".join([encode(*part.encode().split()) for part in line.split("; ")])
+    for line in COMMANDS:
+        yield line.split()[0], encode(*line.encode().split())
     names = [b"%010d" % number for number in range(count)]
-    for command in ("MGET", "HMGET hash", "SADD to", "DEL"):
-        yield f"{command} and {count:,} names", encode(*command.encode().split(), *names)
-    yield f"MSET of {count // 2:,}", encode(b"MSET", *[name for name in names[: count // 2] for _ in range(2)])
-    yield f"GEOADD of {count // 3:,}", encode(b"GEOADD", b"to", *places(range(count // 3)))
-    steps = [text for at in range(count // 10) for text in (b"INCRBY", b"u8", b"#%d" % at, b"1")]
-    yield f"BITFIELD of {count // 10:,}", encode(b"BITFIELD", b"to", *steps)
+    for line in WITH_ALL_NAMES:
+        yield line.split()[0], encode(*line.encode().split(), *names)
 
 
 def fill_expiring(client: RespClient, count: int, per_hash: int, deadline_ms: int) -> None:
@@ -161,41 +141,38 @@ def measure_expiry(count: int, per_hash: int) -> tuple[float, ...]:
             return (time() - deadline_s, *[wait.result() for wait in waits])
 
 
-def report_expiry(say: Callable[[str], object], count: int) -> None:
-    """Print the table for fields that expire together."""
-    say(f"{'':56}{'seconds':>10}" + "".join(f"{args[0].decode() + ' ms':>9}" for args in BESIDE_EXPIRY))
-    for per_hash in (count, 10, 1):
+def expiry_table(count: int) -> Table:
+    """Return the table for fields that expire together."""
+    rows: list[list[Cell]] = []
+    for per_hash in (count, 10):
         seconds, *waits = measure_expiry(count, per_hash)
-        title = f"expiry of {count:,} fields, {per_hash:,} in each hash"
-        say(f"{title:56}{seconds:10.2f}" + "".join(f"{wait:9.0f}" for wait in waits))
+        rows.append([f"{per_hash:,}", seconds, max(waits)])
+    head = ["Fields per hash", "Seconds until all are removed", "Longest wait, ms"]
+    return Table(f"{count:,} hash fields expire in the same millisecond, while clients use their hash", head, rows)
 
 
-def report_commands(say: Callable[[str], object], count: int, names: list[Side]) -> None:
-    """Print the table of commands."""
-    say(f"{'':56}" + "".join(f"{name + ' s':>10}{'PING ms':>9}{'SET ms':>9}" for name in names))
+def commands_table(count: int) -> Table:
+    """Return the table of commands."""
+    rows: list[list[Cell]] = []
     with ExitStack() as stack:
-        servers = [stack.enter_context(make_server(name, "os")) for name in names]
+        servers = [stack.enter_context(make_server(side, "os")) for side in SIDES]
         for server in servers:
             server.start()
             with server.client() as client:
                 fill(client, count)
         for title, request in requests(count):
-            figures = [measure(server, request) for server in servers]
-            say(f"{title:56}" + "".join("{:10.2f}{:9.0f}{:9.0f}".format(*each) for each in figures))
+            pairs = zip(*[measure(server, request) for server in servers], strict=True)
+            rows.append([title, *[" / ".join(map(cell_text, pair)) for pair in pairs]])
+    return Table("", ["Redis / Redan", "Processor time, s", "Longest PING, ms", "Longest SET, ms"], rows)
 
 
-def main(say: Callable[[str], object]) -> int:
+def main() -> None:
     """Print the tables."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--elements", type=int, default=1_000_000)
-    parser.add_argument("--without-redis", action="store_true")
-    parser.add_argument("--only-expiry", action="store_true")
-    options = parser.parse_args()
-    if not options.only_expiry:
-        report_commands(say, options.elements, ["redan"] if options.without_redis else ["redis", "redan"])
-    report_expiry(say, options.elements)
-    return 0
+    count = parser.parse_args().elements
+    publish("long_commands", commands_table(count), expiry_table(count))
 
 
 if __name__ == "__main__":
-    sys.exit(main(print))
+    main()

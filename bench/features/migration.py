@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import subprocess
 import sys
-from collections import defaultdict
 from collections.abc import Callable
 from hashlib import sha256
 from os import wait4
@@ -19,6 +18,7 @@ from statistics import median
 from time import perf_counter
 from typing import Final
 
+from bench.lib.experiment import Cell, Table, publish
 from bench.lib.report import ROOT
 from bench.lib.resp_client import encode, key_of
 from bench.lib.servers import Redan, Redis
@@ -36,35 +36,28 @@ KINDS: Final[dict[str, Callable[[int], bytes]]] = {
 }
 
 
-def timed(node: Redan, name: str, *arguments: str) -> dict[str, float]:
-    """Run a command of `redan`; return what it and the node have used."""
+def timed(node: Redan, name: str, *arguments: str) -> tuple[float, float]:
+    """Run a command of `redan`; return its seconds and its peak memory in MiB."""
     command = [sys.executable, "-m", "kvservice", name, *arguments, "--endpoint", f"127.0.0.1:{node.grpc_port}"]
-    started_s, node_s = perf_counter(), node.cpu_seconds()
+    started_s = perf_counter()
     with subprocess.Popen(command, cwd=ROOT) as process:
         _pid, status, usage = wait4(process.pid, 0)
     if status:
         raise RuntimeError(f"redan {name} has failed")
-    return {
-        f"{name}, s": perf_counter() - started_s,
-        f"{name}, CPU s of the command": usage.ru_utime + usage.ru_stime,
-        f"{name}, CPU s of the node": node.cpu_seconds() - node_s,
-        f"{name}, peak MiB of the command": usage.ru_maxrss / 1024,
-        f"{name}, MiB of the node after it": node.rss_bytes() / 2**20,
-    }
+    return perf_counter() - started_s, usage.ru_maxrss / 1024
 
 
-def one_round(redis: Redis, keys: int) -> dict[str, float]:
-    """Load the file of a stopped redis-server on both sides, and export it again."""
-    figures = {"redis-server, s": redis.start(keys=keys), "redis-server, CPU s": redis.cpu_seconds()}
-    figures["redis-server, MiB"] = redis.rss_bytes() / 2**20
+def one_round(redis: Redis, keys: int) -> tuple[float, ...]:
+    """Load the file of a stopped redis-server on both sides, and export it again; return the cells of a row."""
+    load_s = redis.start(keys=keys)
     redis.kill()
     with Redan("always") as node:
         node.start()
-        figures |= timed(node, "import", str(redis.folder / "dump.rdb"))
+        import_s, import_mib = timed(node, "import", str(redis.folder / "dump.rdb"))
         with node.client() as client:
             assert client.call(b"DBSIZE") == keys
-        figures |= timed(node, "export", "--rdb", str(node.folder / "dump.rdb"))
-    return figures | {"import / redis-server": figures["import, s"] / figures["redis-server, s"]}
+        export_s, _mib = timed(node, "export", "--rdb", str(node.folder / "dump.rdb"))
+    return load_s, import_s, import_s / load_s, import_mib, export_s
 
 
 def main() -> None:
@@ -74,19 +67,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS))
     plan = parser.parse_args()
+    rows: list[list[Cell]] = []
     for kind in plan.kinds:
-        measured: dict[str, list[float]] = defaultdict(list)
         with Redis("os") as redis:
             redis.start()
             with redis.client() as client:
                 client.run_many(plan.keys, KINDS[kind])
             redis.stop()
-            for _ in range(plan.rounds):
-                for name, figure in one_round(redis, plan.keys).items():
-                    measured[name].append(figure)
-        print(f"{plan.keys:,} keys, {kind}; medians of {plan.rounds} rounds")
-        for name, figures in measured.items():
-            print(f"  {name:36}{median(figures):8.2f}")
+            rounds = [one_round(redis, plan.keys) for _ in range(plan.rounds)]
+        rows.append([kind, *map(median, zip(*rounds, strict=True))])
+    publish("migration", Table("", ["Keys", "Redis, s", "Import, s", "Ratio", "Importer, MiB", "Export, s"], rows))
 
 
 if __name__ == "__main__":

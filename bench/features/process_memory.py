@@ -10,11 +10,20 @@ from collections.abc import Callable
 from time import sleep
 from typing import Final
 
-from bench.lib.report import TOOLS
+from bench.lib.experiment import Cell, Table, publish
 from bench.lib.resp_client import encode
 from bench.lib.servers import Redan, Redis, Server
 
 REST_SECONDS: Final = 2.0
+
+
+def _ten(start: bytes, element: bytes) -> Callable[[int], bytes]:
+    """Return the commands that add ten elements each. In ``start`` and ``element``, # stands for their number."""
+    return lambda n: b" ".join(
+        [start.replace(b"#", b"%d" % n), *[element.replace(b"#", b"%d" % (10 * n + at)) for at in range(10)]]
+    )
+
+
 DATA: Final[dict[str, tuple[int, Callable[[int], bytes]]]] = {
     "strings of 100 bytes with a TTL": (500_000, lambda n: b"SET key:%d %0100d EX 9999" % (n, n)),
     "hashes of 3 fields": (
@@ -22,6 +31,13 @@ DATA: Final[dict[str, tuple[int, Callable[[int], bytes]]]] = {
         lambda n: b"HSET user:%d name user%d email u%d@x.org age %d" % (n, n, n, n % 90),
     ),
     "hashes with 2 expiring fields": (200_000, lambda n: b"HSETEX s:%d EX 9999 FIELDS 2 a value%d b 1" % (n, n)),
+    "lists of 10": (200_000, _ten(b"RPUSH key:#", b"item:#")),
+    "sets of 10": (200_000, _ten(b"SADD key:#", b"item:#")),
+    "sorted sets of 10": (200_000, _ten(b"ZADD key:#", b"# item:#")),
+    "times 10 fields of one hash": (100_000, _ten(b"HSET key", b"item:# value:#")),
+    "times 10 elements of one list": (100_000, _ten(b"RPUSH key", b"item:#")),
+    "times 10 members of one set": (100_000, _ten(b"SADD key", b"item:#")),
+    "times 10 members of one sorted set": (100_000, _ten(b"ZADD key", b"# item:#")),
     "entries of one stream": (1_000_000, lambda n: b"XADD s * f v%d" % n),
 }
 
@@ -39,12 +55,15 @@ def growth_of(server: Server, count: int, line_of: Callable[[int], bytes]) -> in
 
 def main() -> None:
     """Print a table."""
-    argparse.ArgumentParser(prog="python -m bench.features.process_memory", description=__doc__).parse_args()
-    print(f"{'bytes each':44}{'Redis':>8}{'Redan':>8}{'ratio':>7}")
-    for name, (count, line_of) in DATA.items():
-        theirs = growth_of(Redis("os", program=TOOLS / "redis" / "bin" / "redis-server"), count, line_of)
-        ours = growth_of(Redan("os"), count, line_of)
-        print(f"{f'{count:,} {name}':44}{theirs / count:8.1f}{ours / count:8.1f}{ours / theirs:7.2f}", flush=True)
+    parser = argparse.ArgumentParser(prog="python -m bench.features.process_memory", description=__doc__)
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for the amount of data")
+    scale = parser.parse_args().scale
+    rows: list[list[Cell]] = []
+    for name, (full_count, line_of) in DATA.items():
+        count = int(scale * full_count)
+        theirs, ours = (growth_of(server("os"), count, line_of) for server in (Redis, Redan))
+        rows.append([f"{count:,} {name}", theirs / 2**20, ours / 2**20, ours / theirs if theirs > 0 else None])
+    publish("process_memory", Table("", ["Data", "Redis, MiB", "Redan, MiB", "Ratio"], rows))
 
 
 if __name__ == "__main__":

@@ -23,13 +23,14 @@ from statistics import mean, median
 from typing import Final, NamedTuple
 
 from bench.lib.clusters import RedanCluster
+from bench.lib.experiment import Cell, Table, publish
 from bench.lib.load import KEYS, RUN_SECONDS_MAX, VALUE_BYTES
 from bench.lib.servers import cpu_seconds
 from bench.lib.shards import start_shards
 from kvservice.keyspace.slots import slot_of
 
 COUNTS: Final = (1, 2, 4)
-LOADS: Final = (("SET", 16, 100_000), ("GET", 16, 100_000), ("SET", 1, 20_000))
+LOADS: Final = (("SET", 16, 100_000), ("SET", 1, 20_000))
 """Command, pipeline depth, and requests for each shard. Each load has 50 clients."""
 WARM_UP_DRAWS: Final = 5
 MICROSECONDS: Final = 1_000_000
@@ -104,7 +105,7 @@ def one_round(shards: Sequence[Shard], separate: Sequence[Shard], turn: int, loa
     return Costs(alone, mean(costs or [0]), mean(spent(shards, shards, *load)), mean(spent(separate, separate, *load)))
 
 
-def cells(found: Sequence[Costs], first: Sequence[Costs]) -> str:
+def cells(found: Sequence[Costs], first: Sequence[Costs]) -> list[Cell]:
     """Return the medians of a cluster's rounds, each with the median of its ratios to the first cluster."""
 
     def with_ratio(figure: Callable[[Costs], float]) -> str:
@@ -112,18 +113,17 @@ def cells(found: Sequence[Costs], first: Sequence[Costs]) -> str:
         return f"{median(map(figure, found)):.2f} ({ratio:.2f})"
 
     alone, together, separate = (with_ratio(attrgetter(name)) for name in ("alone", "together", "separate"))
-    return f"{alone} | {median(costs.others for costs in found):.2f} | {together} | {separate}"
+    return [alone, f"{median(costs.others for costs in found):.2f}", together, separate]
 
 
-def measure(rounds: int, scale: float = 1.0, counts: Sequence[int] = COUNTS) -> None:
-    """Print a row for each load and number of shards."""
+def measure(rounds: int, scale: float) -> Table:
+    """Return a row for each load and number of shards."""
+    rows: list[list[Cell]] = []
     with ExitStack() as stack:
-        separate = [started_separately(stack) for _ in range(max(counts))]
-        clusters = [started(stack, shards) for shards in counts]
+        separate = [started_separately(stack) for _ in range(max(COUNTS))]
+        clusters = [started(stack, shards) for shards in COUNTS]
         for nodes in (separate, *clusters):
             spent(nodes, nodes, "SET", 64, int(KEYS * WARM_UP_DRAWS * scale))
-        print("| load | shards | µs, one loaded | µs on each other | µs, all loaded | µs, as many separate nodes |")
-        print("|---|---|---|---|---|---|")
         for name, depth, requests in LOADS:
             load = name, depth, int(requests * scale)
             by_round = [
@@ -131,17 +131,18 @@ def measure(rounds: int, scale: float = 1.0, counts: Sequence[int] = COUNTS) -> 
                 for turn in range(rounds)
             ]
             by_cluster = [*zip(*by_round, strict=True)]
-            for shards, found in zip(counts, by_cluster, strict=True):
-                print(f"| {name}, pipeline {depth} | {shards} | {cells(found, by_cluster[0])} |", flush=True)
+            for shards, found in zip(COUNTS, by_cluster, strict=True):
+                rows.append([f"{name}, pipeline {depth}", shards, *cells(found, by_cluster[0])])
+    return Table("", ["Load", "Shards", "One loaded", "Each other shard", "All loaded", "Separate nodes"], rows)
 
 
 def main() -> None:
     """Measure."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=15, help="how often each cluster gets each load")
+    parser.add_argument("--rounds", type=int, default=5, help="how often each cluster gets each load")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     arguments = parser.parse_args()
-    measure(arguments.rounds, arguments.scale)
+    publish("shard_costs", measure(arguments.rounds, arguments.scale))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ three nodes in each shard; it has nothing to compare with.
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -23,6 +22,7 @@ from typing import Final, NamedTuple
 import hiredis
 
 from bench.apps.deployments import PEERS
+from bench.lib.experiment import Cell, Table, publish
 from bench.lib.resp_client import RespClient, key_of, value_of
 from bench.lib.servers import Redis, free_port
 from bench.lib.shards import start_shards
@@ -140,20 +140,23 @@ def measure(pair: Pair, keys: int) -> tuple[float, float, float]:
     return figures
 
 
-def main(say: Callable[[str], object]) -> int:
+def main() -> None:
     """Print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--without-valkey", action="store_true")
-    options = parser.parse_args()
-    sides: dict[str, Callable[[], AbstractContextManager[Pair]]] = {} if options.without_valkey else {"valkey": valkey}
-    sides |= {"redan": partial(redan, 1), "redan, 3 nodes": partial(redan, 3)}
-    say(f"{'':16}{'seconds':>10}{'moving slot ms':>16}{'other slot ms':>16}")
+    keys = parser.parse_args().keys
+    sides: dict[str, Callable[[], AbstractContextManager[Pair]]] = {
+        "Valkey, no replicas": valkey,
+        "Redan, one node each": partial(redan, 1),
+        "Redan, three nodes each": partial(redan, 3),
+    }
+    rows: list[list[Cell]] = []
     for name, side in sides.items():
         with side() as pair:
-            say("{:16}{:10.1f}{:16.0f}{:16.0f}".format(name, *measure(pair, options.keys)))
-    return 0
+            rows.append([name, *measure(pair, keys)])
+    head = ["Shards", "Seconds", "Longest wait on a moving slot, ms", "On another slot, ms"]
+    publish("shard_move", Table("", head, rows))
 
 
 if __name__ == "__main__":
-    sys.exit(main(print))
+    main()

@@ -4,7 +4,7 @@ Usage: python -m bench.features.size_sweep [--only COMMAND…] [--dimensions NAM
 
 The commands and their required arguments come from COMMAND DOCS, so a new command is covered. Each runs alone and in a
 script, on fresh copies of a value that is large in one dimension. Each value also goes through a snapshot, the first
-writes after a restart, its deletion, and a move to another shard, for which Redis uses MIGRATE. A line is printed if
+writes after a restart, its deletion, and a move to another shard, for which Redis uses MIGRATE. A case is reported if
 the processor time of Redan grows more than three times as fast as that of Redis 8.8, or if another client's PING waits
 more than 50 ms.
 """
@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import hiredis
 
+from bench.lib.experiment import Cell, Table, progress, publish
 from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient, encode
 from bench.lib.servers import Redan, Redis, Server, cpu_seconds
@@ -48,6 +49,7 @@ REDIS: Final = TOOLS / "redis" / "bin" / "redis-server"
 Command = tuple[bytes, ...]
 Cost = tuple[float, float]
 """Processor time, and the wait of another client's PING, in ms."""
+HEAD: Final = ("Operation", "Large in", "Redis, ms", "Redan, ms", "PING, ms")
 
 
 class Dimension(NamedTuple):
@@ -266,24 +268,23 @@ class Moves:
             return cost_of(move, [source.pid, target.pid], [source.port, target.port])
 
 
-def finding(costs: Sequence[Cost]) -> str:
-    """Return what is wrong, which may be nothing. ``costs``: ours at both sizes, then those of Redis."""
+def finding(costs: Sequence[Cost]) -> list[Cell]:
+    """Return the figures of a case to report, or none. ``costs``: ours at both sizes, then those of Redis."""
     (usual_ms, _), (large_ms, wait_ms), (their_usual_ms, _), (their_large_ms, _) = costs
     if large_ms / usual_ms <= GROWTH_MAX * max(1, their_large_ms / their_usual_ms) and wait_ms <= WAIT_MS_MAX:
-        return ""
-    redis = f"Redis {their_usual_ms:.2f} to {their_large_ms:.2f}"
-    return f"{usual_ms:.2f} to {large_ms:.2f} ms ({redis}); a PING waited {wait_ms:.0f} ms"
+        return []
+    return [f"{their_usual_ms:.2f} to {their_large_ms:.1f}", f"{usual_ms:.2f} to {large_ms:.1f}", round(wait_ms)]
 
 
-def line_of(ours: Side, theirs: Side, call: Command, is_write: bool) -> str | None:
-    """Return what is wrong with a call, which may be nothing; None if it fails on either server."""
+def finding_of(ours: Side, theirs: Side, call: Command, is_write: bool) -> list[Cell] | None:
+    """Return the figures of a call to report, or none; None if it fails on either server."""
     found = [side.measure(call, key, is_write) for side in (ours, theirs) for key in (b"usual", b"large")]
     measured = [each for each in found if each is not None]
     return finding(measured) if len(measured) == len(found) else None
 
 
-def sweep_events(ours: Side, theirs: Side, moves: Moves, dimensions: list[Dimension]) -> None:
-    """Print the report on snapshots, restarts, deletion and slot moves."""
+def sweep_events(ours: Side, theirs: Side, moves: Moves, dimensions: list[Dimension]) -> Iterator[list[Cell]]:
+    """Yield the rows for snapshots, restarts, deletion and slot moves."""
     for dimension in dimensions:
         sizes = dimension.usual_size, FACTOR * dimension.usual_size
         costs = [
@@ -292,13 +293,13 @@ def sweep_events(ours: Side, theirs: Side, moves: Moves, dimensions: list[Dimens
             for size in sizes
         ]
         for event in costs[0]:
-            if line := finding([each[event] for each in costs]):
-                print(f"{dimension.name}: {event}: {line}", flush=True)
-    print(f"4 events measured in {len(dimensions)} dimensions")
+            if figures := finding([each[event] for each in costs]):
+                yield [event, dimension.name, *figures]
+    progress(f"4 events measured in {len(dimensions)} dimensions")
 
 
-def sweep_commands(ours: Side, theirs: Side, dimensions: list[Dimension], only: list[str]) -> None:
-    """Print the report on commands."""
+def sweep_commands(ours: Side, theirs: Side, dimensions: list[Dimension], only: list[str]) -> Iterator[list[Cell]]:
+    """Yield the rows for commands."""
     calls = [(group, call) for group, call in calls_of(ours.client) if not only or call[0].decode() in only]
     measured: set[Command] = set()
     for dimension in dimensions:
@@ -307,13 +308,13 @@ def sweep_commands(ours: Side, theirs: Side, dimensions: list[Dimension], only: 
         for call in [call for group, call in calls if group in (*dimension.groups, b"generic")]:
             name = b"|".join(call[:2]) if call[0] in (b"xgroup", b"xinfo", b"object") else call[0]
             is_write = b"write" in ours.client.call(b"COMMAND", b"INFO", name)[0][2]
-            for place, start in (("alone", ()), ("in a script", IN_SCRIPT)):
-                if (line := line_of(ours, theirs, (*start, *call), is_write)) is not None:
+            for place, start in (("", ()), (" in a script", IN_SCRIPT)):
+                if (figures := finding_of(ours, theirs, (*start, *call), is_write)) is not None:
                     measured.add(call)
-                if line:
-                    print(f"{dimension.name}: {name.decode().upper()} {place}: {line}", flush=True)
+                if figures:
+                    yield [name.decode().upper().replace("|", " ") + place, dimension.name, *figures]
     left_out = sorted({call[0].decode().upper() for _group, call in calls if call not in measured})
-    print(f"{len(measured)} commands measured; not measured: {' '.join(left_out)}")
+    progress(f"{len(measured)} commands measured; not measured: {' '.join(left_out)}")
 
 
 def main() -> None:
@@ -327,9 +328,10 @@ def main() -> None:
         redan.start()
         redis.start()
         ours, theirs = Side(redan), Side(redis)
-        sweep_commands(ours, theirs, dimensions, options.only)
+        rows = [*sweep_commands(ours, theirs, dimensions, options.only)]
         if not options.only:
-            sweep_events(ours, theirs, Moves(stack), dimensions)
+            rows += sweep_events(ours, theirs, Moves(stack), dimensions)
+    publish("size_sweep", Table("", HEAD, rows))
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from select import select
 from time import monotonic, process_time, sleep
 from typing import Final
 
+from bench.lib.experiment import Table, publish
 from bench.lib.resp_client import encode
 from bench.lib.servers import Redan
 from bench.lib.watch_streams import WatchConnection
@@ -116,11 +117,10 @@ def main() -> None:
         readers_cpu = control.recv()
         ended = monotonic()
         cpu = server.cpu_seconds() - cpu
-    print(
-        f"{given.watchers} watchers, {count / (written - began):,.0f} changes a second for {written - began:.1f} s: "
-        f"each got all {count:,} once and in order, the last {ended - written:.2f} s after it was written; "
-        f"the node used {cpu / (ended - began):.0%} of a core and the watchers {readers_cpu / (ended - began):.0%}"
-    )
+    shares = [100 * seconds / (ended - began) for seconds in (cpu, readers_cpu)]
+    row = [given.watchers, count / (written - began), 1000 * (ended - written), *shares]
+    head = ["Watchers", "Changes/s", "Delay of the last, ms", "Node, % of a core", "Watchers, %"]
+    publish("watchers", Table("", head, [row]))
 
 
 if __name__ == "__main__":

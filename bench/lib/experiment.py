@@ -1,20 +1,20 @@
-"""A small measurement behind a decision: run, printed as tables, kept as JSON that docs/decisions.md is filled from.
+"""A measurement whose result is some tables: printed, and kept as JSON from which the documents are filled.
 
 Guarantees: the same frame for all, so that one renderer knows every result: {"tables": [{title, head, rows}]}, where
 cells are texts or numbers. Nothing is asserted about times.
-Leaves to the caller: measuring in less than a minute, and in a few seconds with ``quick``.
 """
 
 from __future__ import annotations
 
 import argparse
 import multiprocessing
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
-from bench.lib.report import environment, significant, spelled, table, write
+from bench.lib.report import significant, spelled, table, write
 
 Cell = str | float | int | None
 Parameters = ParamSpec("Parameters")
@@ -23,7 +23,7 @@ APART_SECONDS_MAX: Final = 300.0
 
 
 class Table(NamedTuple):
-    """Figures under a title; a cell that is None was not measured."""
+    """Figures under a title, which may be empty; a cell that is None was not measured."""
 
     title: str
     head: Sequence[str]
@@ -48,19 +48,28 @@ def cell_text(cell: Cell) -> str:
 def table_text(content: dict[str, Any]) -> str:
     """Return a table of a result file as Markdown."""
     rows = [[cell_text(cell) for cell in row] for row in content["rows"]]
-    return f"{content['title']}:\n\n{table(content['head'], rows)}"
+    title = f"{content['title']}:\n\n" if content["title"] else ""
+    return title + table(content["head"], rows)
 
 
-def run(name: str, measure: Callable[[bool], Sequence[Table]], arguments: Sequence[str] | None = None) -> None:
+def progress(text: str) -> None:
+    """Print a line that is no part of the result."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def publish(name: str, *tables: Table) -> None:
+    """Print and write a result. The documents show it only if it was measured without command-line options."""
+    content = [each.as_json() for each in tables]
+    path = write(name, {"tables": content}, quick=len(sys.argv) > 1)
+    print("\n\n".join(map(table_text, content)))
+    print(f"\nWritten: {path}")
+
+
+def run(name: str, measure: Callable[[bool], Sequence[Table]]) -> None:
     """Read the command line (``--quick``), measure, print the tables, write the result."""
     parser = argparse.ArgumentParser(prog=f"python -m bench.decisions.{name}")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works; results stay apart")
-    quick = parser.parse_args(arguments).quick
-    machine = environment()
-    tables = [each.as_json() for each in measure(quick)]
-    path = write(name, {"environment": machine, "tables": tables}, quick=quick)
-    print("\n\n".join(map(table_text, tables)))
-    print(f"\nWritten: {path}")
+    publish(name, *measure(parser.parse_args().quick))
 
 
 def apart(act: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:

@@ -18,8 +18,6 @@ from typing import Final, Literal, NamedTuple
 from bench.lib.report import ROOT
 
 Target = Literal["etcd", "redan", "redan-ids", "redan-client", "redan-pipeline"]
-REDAN_TARGETS: Final[tuple[Target, ...]] = ("redan", "redan-pipeline")
-"""What it can load of Redan: unary calls and batches."""
 
 SOURCE: Final = ROOT / "bench" / "lib" / "grpc_load"
 BUILD: Final = ROOT / "build" / "grpc_load"

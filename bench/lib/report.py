@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from importlib.metadata import PackageNotFoundError, version
 from math import ceil
 from pathlib import Path
+from time import sleep
 from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -31,6 +32,7 @@ REDIS_SERVER: Final = shutil.which(TOOLS / "redis" / "bin" / "redis-server") or 
 """The current Redis if it is installed there, and otherwise the system's. Each result names the version."""
 PACKAGES: Final = ("uvloop", "hiredis", "grpcio", "google-crc32c", "zstandard", "msgspec")
 TIMEOUT_SECONDS: Final = 10.0
+BUSY_SECONDS: Final = 0.3
 
 
 def environment(data_directory: Path = ROOT) -> dict[str, Any]:
@@ -43,11 +45,12 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
         "memory_gib": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30),
         "system": f"{platform.system()} {platform.release()}",
         "file_system": file_system(data_directory),
-        "load_at_start": round(os.getloadavg()[0], 2),
+        "busy_cores": round(_busy_cores(), 2),
         "versions": {
             "python": platform.python_version(),
             "redan": _package_version("redan"),
             "redis-server": program_version(REDIS_SERVER, r"v=(\S+)"),
+            "valkey-server": program_version(str(TOOLS / "valkey" / "bin" / "valkey-server"), r"v=(\S+)"),
             "etcd": program_version("etcd", r"Version: (\S+)"),
             **{name: _package_version(name) for name in PACKAGES},
         },
@@ -116,6 +119,18 @@ def file_system(path: Path) -> str:
         if str(path).startswith(mount) and len(mount) >= len(found):
             found, kind = mount, mount_kind
     return kind
+
+
+def _busy_cores() -> float:
+    """Return how many cores other work takes now. The load average would still include the last benchmark."""
+
+    def busy_ticks() -> int:
+        user, nice, system = Path("/proc/stat").read_text().split()[1:4]
+        return int(user) + int(nice) + int(system)
+
+    before = busy_ticks()
+    sleep(BUSY_SECONDS)
+    return (busy_ticks() - before) / os.sysconf("SC_CLK_TCK") / BUSY_SECONDS
 
 
 def _cpu_model() -> str:

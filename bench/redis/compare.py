@@ -1,7 +1,7 @@
 """Redan beside redis-server: one node of each, in one run.
 
 Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes about 20 minutes.
-Sections: throughput, limits (of memory; listeners), tls, commands, wakeups, feeds, flood, connections,
+Sections: commands, limits (of memory; listeners), tls, wakeups, feeds, flood, connections,
 million (memory, stall, start-up), grpc, and apps, which is ``python -m bench.apps`` and has a result file of its own.
 
 Guarantees: the two servers alternate in every round, and who goes first alternates too; figures are medians of the
@@ -28,18 +28,16 @@ from bench.lib.servers import allow_many_connections
 from bench.redis.default_set import measure_default_set
 from bench.redis.feeds import measure_feeds
 from bench.redis.flood import measure_flood
-from bench.redis.grpc_rates import GrpcPlan, measure_grpc
 from bench.redis.grpc_servers import measure_servers
 from bench.redis.million import MillionPlan, measure_million
-from bench.redis.throughput import Plan, measure_connections, measure_limits, measure_throughput
+from bench.redis.throughput import Plan, measure_connections, measure_limits
 from bench.redis.tls import measure_tls
 from bench.redis.wakeups import measure_wakeups
 
 SECTIONS: Final = (
-    "throughput",
+    "commands",
     "limits",
     "tls",
-    "commands",
     "wakeups",
     "feeds",
     "flood",
@@ -48,10 +46,9 @@ SECTIONS: Final = (
     "grpc",
 )
 TITLES: Final = {
-    "throughput": "50 clients, 100,000 random keys, values of 64 bytes",
     "limits": "50 clients, with a limit of memory or with listeners",
     "tls": "50 clients, TLS on both sides",
-    "commands": "Other commands, 50 clients, values of 3 bytes",
+    "commands": "50 clients, values of 3 bytes",
     "wakeups": "A client that waits for a list, durable",
     "feeds": "Messages and streams, 50 clients",
     "flood": "PING of one client while another sends 1,000 commands at a time",
@@ -59,11 +56,10 @@ TITLES: Final = {
     "memory": "Memory",
     "stall": "Snapshot under a probe",
     "start-up": "Start",
-    "grpc": "gRPC",
     "servers": "gRPC calls, 50 connections",
 }
-FULL_ROUNDS: Final = 7
-FULL_SECONDS: Final = 1.5
+FULL_ROUNDS: Final = 5
+FULL_SECONDS: Final = 0.6
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -87,9 +83,6 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
     figures = Figures()
     rounds, seconds, quick = options.rounds, options.seconds, options.quick
     match section:
-        case "throughput":
-            plan = Plan(rounds, seconds, pipelines=(1, 16), keys=2000) if quick else Plan(rounds, seconds)
-            measure_throughput(plan, figures, say)
         case "limits":
             measure_limits(Plan(rounds, seconds, keys=2000) if quick else Plan(rounds, seconds), figures, say)
         case "tls":
@@ -109,7 +102,6 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
             million = MillionPlan(rounds, keys=20_000, control_seconds=0.3) if quick else MillionPlan(rounds)
             measure_million(million, figures, say)
         case "grpc":
-            measure_grpc(GrpcPlan(rounds, seconds), figures, say)
             measure_servers(rounds, seconds, figures, say)
     return figures.as_json()
 

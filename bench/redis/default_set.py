@@ -1,4 +1,4 @@
-"""redis-benchmark's default tests, but for GET and SET, which bench/redis/throughput has: one figure a command.
+"""Default tests of redis-benchmark, without pipelining and with it. bench/apps has GET and SET.
 
 Elements and values have 3 bytes, as there. A test of a range pushes as many elements first as it has requests; its
 figures are those of the ranges alone. What is taken away was put there by the test before.
@@ -14,11 +14,10 @@ from bench.lib.comparison import Figures
 from bench.lib.load import Command, Load, requests_for, run_load
 from bench.lib.servers import Server, Side, in_turn, make_server
 
-TAKEN_FROM: Final[dict[Command, Command]] = {"lpop": "lpush", "rpop": "rpush", "spop": "sadd", "zpopmin": "zadd"}
+TAKEN_FROM: Final[dict[Command, Command]] = {"lpop": "lpush", "spop": "sadd", "zpopmin": "zadd"}
 """As many are taken as were put there."""
 COMMANDS: Final[tuple[Command, ...]] = (
-    "ping_inline", "ping_mbulk", "incr", "mset", "hset", "lpush", "rpush", "lpop", "rpop", "sadd", "spop", "zadd",
-    "zpopmin", "lrange_100", "lrange_300", "lrange_500", "lrange_600",
+    "ping_mbulk", "incr", "mset", "hset", "lpush", "lpop", "sadd", "spop", "zadd", "zpopmin", "lrange_100",
 )  # fmt: skip
 PIPELINES: Final = (1, 16)
 CLIENTS: Final = 50
@@ -50,12 +49,13 @@ def measure_default_set(rounds: int, seconds: float, figures: Figures, say: Call
                             clients=CLIENTS,
                             value_bytes=ELEMENT_BYTES,
                         )
-                        name = f"{command.upper()}, durable, pipeline {pipeline}"
+                        name = command.upper().removesuffix("_MBULK") + (
+                            f", pipeline {pipeline}" if pipeline > 1 else ""
+                        )
                         _record(name, side, load, figures)
                         say(f"round {round_number + 1}: {side:5} {name}: {load.rate:,.0f}/s, p99 {load.p99_ms:.2f} ms")
 
 
 def _record(name: str, side: Side, load: Load, figures: Figures) -> None:
     figures.add(side, load.rate, section="commands", name=name, unit="requests/s")
-    figures.add(side, load.p50_ms, section="commands", name=f"{name}: p50", unit="ms")
     figures.add(side, load.p99_ms, section="commands", name=f"{name}: p99", unit="ms")

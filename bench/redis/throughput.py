@@ -1,4 +1,4 @@
-"""SET and GET at several depths of pipelining, and with thousands of connections; both servers take turns.
+"""SET and GET with a memory limit, beside listeners, and with thousands of connections; both servers take turns.
 
 Both servers of a round are up at the same time and the idle one does next to nothing; each load runs on one, then on
 the other. How many requests a load has is found once, on redis-server, and is the same for both and for all rounds.
@@ -14,13 +14,13 @@ from typing import Final
 
 from bench.lib.comparison import Figures
 from bench.lib.load import KEYS, Command, Load, requests_for, run_load
-from bench.lib.servers import Durability, Redan, Server, Side, in_turn, make_server
+from bench.lib.servers import Redan, Server, Side, in_turn, make_server
 from bench.lib.watch_streams import WatchConnection
 from redan.kv.v1 import kv_pb2
 
 MEMORY_LIMITS: Final = {
-    "maxmemory 512mb": ("--maxmemory", "512mb"),
-    "maxmemory 512mb allkeys-lru": ("--maxmemory", "512mb", "--maxmemory-policy", "allkeys-lru"),
+    "maxmemory": ("--maxmemory", "512mb"),
+    "allkeys-lru": ("--maxmemory", "512mb", "--maxmemory-policy", "allkeys-lru"),
 }
 """Far above what the load stores: what is measured is the price of having a limit, and of noting the use of keys."""
 LISTENERS: Final = "beside WATCH, tracking and a subscriber"
@@ -35,7 +35,6 @@ LISTENING: Final = {
 }
 """What each of these clients sends."""
 REQUESTS_A_CONNECTION_MIN: Final = 5
-MODES: Final[dict[Durability, str]] = {"always": "durable", "os": "not waiting for the disk", "interval": "interval"}
 
 
 @dataclass(frozen=True)
@@ -43,7 +42,6 @@ class Case:
     """One load."""
 
     section: str
-    durability: Durability
     command: Command
     pipeline: int
     clients: int
@@ -53,8 +51,7 @@ class Case:
     @property
     def name(self) -> str:
         """Return the case as a table shows it."""
-        load = f"{self.clients:,} connections" if self.clients > 50 else f"pipeline {self.pipeline}"
-        return f"{self.command.upper()}, {MODES[self.durability]}, {load}{self.condition and f', {self.condition}'}"
+        return f"{self.command.upper()}, {self.condition or f'{self.clients:,} connections'}"
 
 
 @dataclass
@@ -63,30 +60,16 @@ class Plan:
 
     rounds: int
     seconds: float
-    pipelines: tuple[int, ...] = (1, 16, 64)
     connections: tuple[int, ...] = (1000, 10_000)
     keys: int = KEYS
     requests: dict[Case, int] = field(default_factory=dict)
     """Requests of each case, found in the first round."""
 
 
-def throughput_cases(plan: Plan, durability: Durability) -> list[Case]:
-    """Return the loads of 50 clients."""
-    commands: tuple[Command, Command] = ("set", "get")
-    return [Case("throughput", durability, command, depth, 50) for command in commands for depth in plan.pipelines]
-
-
 def connection_cases(plan: Plan) -> list[Case]:
     """Return the loads of many clients."""
     commands: tuple[Command, Command] = ("set", "get")
-    return [Case("connections", "always", command, 1, count) for count in plan.connections for command in commands]
-
-
-def measure_throughput(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
-    """Measure all loads of 50 clients."""
-    for durability in ("always", "os"):
-        for round_number in range(plan.rounds):
-            _round(plan, throughput_cases(plan, durability), round_number, figures, say)
+    return [Case("connections", command, 1, count) for count in plan.connections for command in commands]
 
 
 def measure_limits(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
@@ -94,7 +77,7 @@ def measure_limits(plan: Plan, figures: Figures, say: Callable[[str], None]) -> 
     commands: tuple[Command, Command] = ("set", "get")
     for round_number in range(plan.rounds):
         for condition in ("no limit", *MEMORY_LIMITS, LISTENERS, EVENTS, WATCHER):
-            cases = [Case("limits", "always", command, 16, 50, condition) for command in commands]
+            cases = [Case("limits", command, 16, 50, condition) for command in commands]
             _round(plan, cases, round_number, figures, say)
 
 
@@ -109,7 +92,7 @@ def _round(plan: Plan, cases: list[Case], round_number: int, figures: Figures, s
         servers: dict[Side, Server] = {}
         for side in in_turn(round_number):
             servers[side] = server = stack.enter_context(
-                make_server(side, cases[0].durability, MEMORY_LIMITS.get(cases[0].condition, ()))
+                make_server(side, "always", MEMORY_LIMITS.get(cases[0].condition, ()))
             )
             server.start()
             with server.client() as client:
@@ -158,6 +141,4 @@ def _run(plan: Plan, case: Case, server: Server, redis: Server) -> Load:
 def _record(case: Case, side: Side, load: Load, figures: Figures) -> None:
     name, section = case.name, case.section
     figures.add(side, load.rate, section=section, name=name, unit="requests/s")
-    figures.add(side, load.p50_ms, section=section, name=f"{name}: p50", unit="ms")
     figures.add(side, load.p99_ms, section=section, name=f"{name}: p99", unit="ms")
-    figures.add(side, load.p999_ms, section=section, name=f"{name}: p99.9", unit="ms")

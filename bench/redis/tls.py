@@ -1,4 +1,4 @@
-"""SET and GET through TLS, as the default user and as one with limited rights; durable beside durable.
+"""SET and GET through TLS, as the default user and as one with limited permissions. Both servers sync every write.
 
 Both servers have the same certificate and ask clients for none.
 """
@@ -47,7 +47,7 @@ def measure_tls(rounds: int, seconds: float, keys: int, figures: Figures, say: C
         for user, command, pipeline in product(((), LIMITED), COMMANDS, PIPELINES):
             shape = {"pipeline": pipeline, "keys": keys, "options": ["--tls", "--cacert", certificate, *user]}
             trial = run_load(ports["redis"], command, requests=TRIAL * pipeline, **shape)
-            name = f"{command.upper()}, durable, pipeline {pipeline}, TLS{', limited user' if user else ''}"
+            name = f"{command.upper()}, pipeline {pipeline}{', limited user' if user else ''}"
             for round_number in range(rounds):
                 for side in in_turn(round_number):
                     rate = run_load(ports[side], command, requests=int(trial.rate * seconds), **shape).rate

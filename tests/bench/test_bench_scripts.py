@@ -15,12 +15,14 @@ import pytest
 
 from bench.apps.compare import missing_tools, parse
 from bench.apps.loads import LOADS
-from bench.decisions.run_all import SCRIPTS, command_of
-from bench.features import collection_memory, key_order, large_collections, shard_costs
+from bench.cluster.__main__ import SUITE as CLUSTER
+from bench.decisions.__main__ import SUITE as DECISIONS
+from bench.features.__main__ import SUITE as FEATURES
+from bench.lib.go_load import go_program
 from bench.lib.report import ROOT
 from bench.render import APPS, figures_of
 
-NEEDS_REDIS = {"recovery", "runtimes", "protocols", "fsync_modes", "second_copy"}
+SUITES = {name: suite for suite in (CLUSTER, DECISIONS, FEATURES) for name in suite.scripts}
 SCRIPT_SECONDS_MAX = 240
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -46,23 +48,30 @@ def ran(command: list[str], results: Path) -> dict[str, Any]:
     return content
 
 
-@pytest.mark.parametrize("name", SCRIPTS)
-def test_a_measurement_behind_a_decision_runs_and_can_be_shown(name: str, tmp_path: Path) -> None:
-    if name in NEEDS_REDIS:
-        skip_without_redis()
-    content = ran(command_of(name, quick=True), tmp_path)
+def skip_without_bench_tools() -> None:
+    if missing := missing_tools(parse([])):
+        pytest.skip(f"{' and '.join(missing)} needed: make bench-tools")
+
+
+@pytest.mark.parametrize("name", SUITES)
+def test_a_measurement_runs_and_can_be_shown(name: str, tmp_path: Path) -> None:
+    skip_without_redis()
+    skip_without_bench_tools()
+    if SUITES[name] is CLUSTER and not (shutil.which("etcd") and go_program()):
+        pytest.skip("needs etcd and Go")
+    content = ran(SUITES[name].command_of(name, quick=True), tmp_path)
     assert content["name"] == name
     assert content["environment"]["cores"] == os.cpu_count()
-    shown = figures_of(name, tmp_path / "quick")
-    assert shown.count("\n|") >= 3, "a head, a rule and a row"
-    assert content["environment"]["date"] in shown
+    lines = [line for line in figures_of(name, tmp_path / "quick").splitlines() if line.startswith("|")]
+    assert len(lines) >= (2 if name == "size_sweep" else 3), "a head, a rule, and a row unless nothing was found"
+    assert content["environment"]["commit"] in figures_of("origin", tmp_path / "quick")
 
 
 def numbers_of(figure: dict[str, Any]) -> list[float]:
     return [*figure["redis"]["values"], *figure["redan"]["values"]]
 
 
-@pytest.mark.parametrize("section", ["throughput", "connections", "million", "grpc"])
+@pytest.mark.parametrize("section", ["commands", "connections", "million", "grpc"])
 def test_a_section_of_the_comparison_measures_both_servers_in_every_round(section: str, tmp_path: Path) -> None:
     skip_without_redis()
     command = [sys.executable, "-m", "bench", "--quick", "--rounds", "1", "--seconds", "0.05", "--only", section]
@@ -76,8 +85,7 @@ def test_a_section_of_the_comparison_measures_both_servers_in_every_round(sectio
 
 
 def test_every_load_of_applications_runs_on_every_product_and_can_be_shown(tmp_path: Path) -> None:
-    if missing := missing_tools(parse([])):
-        pytest.skip(f"{' and '.join(missing)} needed: make bench-tools")
+    skip_without_bench_tools()
     content = ran([sys.executable, "-m", "bench", "--quick", "--only", "apps"], tmp_path)
     measured = [(each["load"], each["product"], each["nodes"]) for each in content["series"] if each["route"] == "all"]
     left_out = {("set-alone", "redis", 3), ("set-alone", "valkey", 3)}
@@ -109,36 +117,3 @@ def test_two_trees_are_compared_by_loads_in_turn(tmp_path: Path) -> None:
     assert first.startswith(f"set 2 4 200                0 {ROOT.name}")
     assert "ratio 1.000 (1.00 to 1.00)" in first
     assert second.startswith("set 2 4 200                1 other")
-
-
-def test_the_cost_of_a_request_is_measured_with_and_without_shards(capsys: pytest.CaptureFixture[str]) -> None:
-    skip_without_redis()
-    shard_costs.measure(rounds=1, scale=0.01, counts=[2])
-    rows = [row.split(" | ") for row in capsys.readouterr().out.splitlines()[2:]]
-    assert [row[1] for row in rows] == ["2"] * len(shard_costs.LOADS)
-    assert all(float(row[column].split()[0]) > 0 for row in rows for column in (2, 4, 5))
-
-
-def test_whatever_is_done_to_a_large_collection_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
-    lines: list[str] = []
-    monkeypatch.setattr(sys, "argv", ["large_collections", "--elements", "3000"])
-    large_collections.main(lines.append)
-    assert [line.split(":")[0] for line in lines] == ["Hash", "List", "Set", "SortedSet"]
-    assert all("freeing" in line and "snapshot" in line for line in lines)
-
-
-def test_keys_in_order_cost_something(monkeypatch: pytest.MonkeyPatch) -> None:
-    lines: list[str] = []
-    monkeypatch.setattr(key_order, "KEYS", 20_000)
-    monkeypatch.setattr(key_order, "CHANGED", 1_000)
-    key_order.main(lines.append)
-    assert [line.split()[0] for line in lines[:3]] == ["without", "made", "with"]
-    assert lines[3].endswith("bytes a key")
-
-
-def test_collections_take_memory_here_and_in_redis(monkeypatch: pytest.MonkeyPatch) -> None:
-    skip_without_redis()
-    lines: list[str] = []
-    monkeypatch.setattr(sys, "argv", ["collection_memory", "--count", "20000"])
-    collection_memory.main(lines.append)
-    assert len(lines) == 1 + 2 * 4

@@ -10,12 +10,10 @@ from typing import Any
 import pytest
 
 from bench import render
-from bench.cluster import compare as cluster
-from bench.cluster.loads import CLIENTS, LOADS
 from bench.decisions.placement import SCHEMES, moved
 from bench.lib.comparison import Figures, figure_table, load_table
 from bench.lib.load import read_output
-from bench.lib.report import environment, percentile, significant, spelled
+from bench.lib.report import RESULTS, ROOT, environment, percentile, significant, spelled
 from bench.lib.servers import in_turn
 from bench.redis.compare import main as compare_main
 from bench.redis.compare import parse
@@ -170,12 +168,7 @@ def test_the_documents_show_the_results_that_are_kept() -> None:
     assert render.main(["--check"]) == 0, "run make bench-docs"
 
 
-def rates(side: str, *loads: str, each: float) -> dict[str, list[float]]:
-    """Return three rounds of loads, the middle one as given."""
-    return {f"{side} {load} {clients}": [each, 1.0, 9 * each] for load in loads for clients in CLIENTS}
-
-
-def test_loads_of_three_nodes_stand_beside_etcd() -> None:
-    values = rates("etcd", "etcd", each=1000.0) | rates("redan", *LOADS, each=20_000.0)
-    rows = cluster.writes_table(values).rows
-    assert [row[1:] for row in rows] == [[1000.0, 20_000.0, 20.0]] * len(CLIENTS) * len(LOADS)
+def test_all_results_are_shown_and_come_from_one_commit_and_machine() -> None:
+    pages = "".join((ROOT / page).read_text() for page in render.PAGES)
+    assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
+    assert len({(machine["commit"], machine["cpu"]) for machine in render.environments(RESULTS)}) == 1

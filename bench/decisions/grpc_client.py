@@ -1,6 +1,6 @@
 """A gRPC client under measurement: calls for a given time and prints how many it got answered, and what it cost itself.
 
-Usage: python -m bench.redis.grpc_client PORT KIND SECONDS, where KIND is unary-get, unary-set, or pipeline-get-N,
+Usage: python -m bench.decisions.grpc_client PORT KIND SECONDS, where KIND is unary-get, unary-set, or pipeline-get-N,
 pipeline-set-N with N commands a batch.
 Guarantees: what is counted was answered without an error within the time.
 """
