@@ -191,7 +191,7 @@ async def spoken_to(node: PeerNode, *requests: bytes) -> tuple[grpc.StatusCode, 
         ([b"\xff\xff\xff"], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
         ([b""], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
         ([b"GET / HTTP/1.1\r\n\r\n"], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
-        ([hello(sender="n2")], grpc.StatusCode.FAILED_PRECONDITION, "names have to differ"),
+        ([hello(sender="n2")], grpc.StatusCode.FAILED_PRECONDITION, "needs a unique name"),
         ([hello(), b"\xff\xff\xff"], grpc.StatusCode.INVALID_ARGUMENT, "n9 sent no message"),
         ([hello(), hello()], grpc.StatusCode.INVALID_ARGUMENT, "only the first request"),
         ([hello(), b"\x22\xff\xff\xff\xff\x7fabc"], grpc.StatusCode.INVALID_ARGUMENT, "after the end of the request"),
@@ -296,7 +296,7 @@ async def test_a_forward_stream_that_its_follower_closes_ends_for_the_leader(tmp
 
 async def test_a_forward_stream_to_a_node_that_is_not_there_says_so(tmp_path: Path) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
-        with pytest.raises(LinkBroken, match="nobody knows where n2 is"):
+        with pytest.raises(LinkBroken, match="the address of n2 is unknown"):
             await n1.peers.open_forward("n2")
         n1.peers.peers_changed(Configuration(("n1", "n2"), addresses={"n2": f"127.0.0.1:{closed_port()}"}))
         with pytest.raises(LinkBroken, match="n2 takes no commands"):

@@ -89,7 +89,7 @@ async def test_lines_come_from_a_file_and_replies_lose_nothing(
         (("then SET a 1", "if a is 1"), "line 2: if takes KEY = VALUE"),
         (("then",), "line 1: a command is missing after then"),
         (('then SET a "1',), "line 1: unbalanced quotes after 'then SET a'"),
-        (('then SET a "\\q"',), "line 1: \\q is no escape"),
+        (('then SET a "\\q"',), "line 1: \\q is not a valid escape"),
         (("# nothing",), "there is nothing to do"),
         (("then GET a", "--file", "x"), "lines exclude --file"),
     ],
