@@ -32,6 +32,7 @@ from kvservice.structures import List
 KEY: Final = b"queue"
 JOBS: Final = b"jobs"
 TIMEOUTS: Final = (b"0", b"0", b"0.5", b"3")
+SETTLE_SECONDS: Final = 5
 IMPATIENT_SHARE: Final = 0.3
 """The share of blocking commands that a client may abandon by closing its connection."""
 PATIENCE_US: Final = 500_000
@@ -184,11 +185,15 @@ def check_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callabl
 
 
 def settle(
-    rule: str, check: Callable[[Machine], str], clock: VirtualClock, machine: Callable[[], Machine | None]
+    rule: str,
+    check: Callable[[Machine], str],
+    clock: VirtualClock,
+    machine: Callable[[], Machine | None],
+    seconds: int = SETTLE_SECONDS,
 ) -> None:
-    """Run the cluster until ``check`` finds no problem in its state. Raise RuleBroken after five virtual seconds."""
+    """Run the cluster until ``check`` finds no problem in its state. Raise RuleBroken after so many virtual seconds."""
     complaint = ""
-    for _ in range(50):
+    for _ in range(10 * seconds):
         state = machine()
         complaint = check(state) if state is not None else complaint
         if not complaint:

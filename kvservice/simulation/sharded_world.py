@@ -27,7 +27,8 @@ from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args
 from kvservice.settings.values import HostPort
 from kvservice.shards.goals import even_goal
-from kvservice.shards.shards import Shards
+from kvservice.shards.links import INBOUND_PATIENCE_TICKS
+from kvservice.shards.shards import TICK_SECONDS, Shards
 from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
@@ -37,7 +38,7 @@ from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.host import Host
 from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.process import NodeHost, Process
-from kvservice.simulation.queues import settle
+from kvservice.simulation.queues import SETTLE_SECONDS, settle
 from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Filler, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
@@ -386,8 +387,10 @@ class ShardedWorld(Shard):
         for clients, keys, check in self._workloads:
             if check is not None:
                 check(clients, self.clock, partial(self._machine_with, keys[0]))
+        # An element that was offered to a node which has lost power is put back when that node's link times out.
+        seconds = round(INBOUND_PATIENCE_TICKS * TICK_SECONDS) + SETTLE_SECONDS
         for shard in self.shards:
-            settle("every call is answered", shard._unanswered, self.clock, shard._leading_machine)
+            settle("every call is answered", shard._unanswered, self.clock, shard._leading_machine, seconds)
         for client in self.clients:
             client.is_closing = False
 
