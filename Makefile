@@ -320,7 +320,7 @@ core-coverage: install ## Check that the tests of the consensus core cover all i
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Compare with Redis and Valkey, 20 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-bench bench-tools ## Compare with Redis and Valkey, 35 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: soak
@@ -332,7 +332,7 @@ bench-cluster: debian-bench ## Compare three nodes with three of etcd, 10 minute
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
 .PHONY: bench-features
-bench-features: debian-bench bench-tools ## Large data, backups, shards and more, 35 minutes; BENCH_ARGS="--only NAME"
+bench-features: debian-bench bench-tools ## Large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.features $(BENCH_ARGS)
 
 .PHONY: bench-decisions
