@@ -34,6 +34,7 @@ APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "first-script": apps.first_scripts,
     "headlines": apps.headlines,
 }
+BUSY_CORES_MAX: Final = 0.25
 NOT_YET: Final = "*Not measured yet.*"
 _BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z_ -]+) -->\n.*?<!-- /figures -->", re.DOTALL)
 
@@ -49,7 +50,7 @@ def render_page(text: str, results: Path = RESULTS) -> str:
 def figures_of(name: str, results: Path) -> str:
     """Return the Markdown that a name means."""
     if name == "origin":
-        return "\n\n".join(sorted({origin(machine) for machine in environments(results)}))
+        return origins(results)
     source, _, part = name.partition(" ")
     try:
         content: dict[str, Any] = json.loads((results / f"{source}.json").read_text())
@@ -62,11 +63,20 @@ def figures_of(name: str, results: Path) -> str:
     return "\n\n".join(map(table_text, tables_of(content)))
 
 
-def environments(results: Path) -> Iterator[dict[str, Any]]:
-    """Yield the environment of every result, and of every section that was run on its own."""
+def environments(results: Path) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the name and environment of every result, and of every section that was run on its own."""
     for path in results.glob("*.json"):
         content = json.loads(path.read_text())
-        yield from (run["environment"] for run in content.get("runs", {"": content}).values())
+        yield from ((name, run["environment"]) for name, run in content.get("runs", {path.stem: content}).items())
+
+
+def origins(results: Path) -> str:
+    """Return where the results were measured, and during which of them the machine had other work."""
+    machines = dict(environments(results))
+    lines = sorted(set(map(origin, machines.values())))
+    if busy := sorted(name for name, machine in machines.items() if machine["busy_cores"] > BUSY_CORES_MAX):
+        lines.append(f"*The machine had other work during: {', '.join(busy)}.*")
+    return "\n".join(lines)
 
 
 def compared(runs: dict[str, Any], part: str) -> str:
@@ -100,15 +110,13 @@ def flattened(figures: dict[str, Any], before: str = "") -> dict[str, Cell]:
 
 
 def origin(machine: dict[str, Any]) -> str:
-    """Return when and where figures were measured, and whether the machine had other work."""
+    """Return when and where figures were measured."""
     versions = machine["versions"]
     words = (
         f"Measured on {machine['date'].split()[0]} at commit {machine['commit']}, on {machine['cores']} cores of "
         f"{machine['cpu']}, with {machine['system']}, {machine['file_system']} and Python {versions['python']}, beside "
         f"Redis {versions['redis-server']}, Valkey {versions['valkey-server']} and etcd {versions['etcd']}."
     )
-    if machine["busy_cores"] > machine["cores"] / 2:
-        words += " The machine had other work."
     return f"*{words}*"
 
 

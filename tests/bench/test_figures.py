@@ -171,4 +171,4 @@ def test_the_documents_show_the_results_that_are_kept() -> None:
 def test_all_results_are_shown_and_come_from_one_commit_and_machine() -> None:
     pages = "".join((ROOT / page).read_text() for page in render.PAGES)
     assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
-    assert len({(machine["commit"], machine["cpu"]) for machine in render.environments(RESULTS)}) == 1
+    assert len({(machine["commit"], machine["cpu"]) for _name, machine in render.environments(RESULTS)}) == 1
