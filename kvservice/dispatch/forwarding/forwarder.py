@@ -10,7 +10,8 @@ back to waiting if the leader or the log shows that it was not applied, or if it
     leader changes          leader or the log to show their outcome; other reads are queued again at once
     that wait times out     a write gets LeadershipLost. So do its session's earlier reads, which could see it if they
                             ran again. All other calls are queued again
-    the log has the call    it is answered; if its replies are not in the log, the leader may still send them
+    the log has the call    it is answered. If its replies are not in the log, it waits for its leader to send them,
+                            until the link ends or the next leader has been known for 0.4 s
     it was not applied      it is queued again, and the link is replaced, because the leader refuses all that follows
     there is no leader      it gets NoLeader after ``leader_wait_s``; a returned call waits at least RETURNED_SECONDS
     its deadline passes     it gets DeadlinePassed, unless it was sent
@@ -234,8 +235,9 @@ class Forwarder:
         self._term = term
         if is_leader or leader is not None:
             for link, old in self._old_links.items():
-                if old.term < term and not old.is_marked:
-                    self._call_later(OLD_LEADER_SECONDS, partial(self._give_up, link))
+                if old.term < term:
+                    stop_waiting = self._expect_no_replies if old.is_marked else self._give_up
+                    self._call_later(OLD_LEADER_SECONDS, partial(stop_waiting, link))
         self._redial_s = REDIAL_SECONDS_MIN
         self._dial()
         if self.waiting:
@@ -267,7 +269,7 @@ class Forwarder:
         old.has_ended = True
         link.close()
         if old.is_marked:
-            self._look()
+            self._expect_no_replies(link)
         else:
             self._give_up(link)
 
@@ -341,7 +343,7 @@ class Forwarder:
         sent = [waiting for waiting in self.waiting.values() if waiting.link is link]
         writers = {waiting.call.session for waiting in sent if waiting.call.has_writes and not waiting.is_in_doubt}
         for waiting in sent:
-            if waiting.is_in_doubt or waiting.call.session not in writers:
+            if not waiting.is_in_doubt and waiting.call.session not in writers:
                 self._wait_again(waiting)
         self._old_links[link] = OldLink(self._term, self.adds_origin_headers)
         self._call_later(self.outcome_timeout_s, partial(self._give_up, link))
@@ -351,6 +353,20 @@ class Forwarder:
         """Queue the calls again that the current link has not taken yet."""
         while self._outgoing:
             self._wait_again(self.waiting[self._outgoing.popleft()])
+
+    def _expect_no_replies(self, link: Link) -> None:
+        """Answer the calls on an old link from the log alone, because its leader is gone or silent."""
+        if (old := self._old_links.get(link)) is None:
+            return
+        old.may_reply = False
+        for waiting in self.waiting.values():
+            if waiting.link is link and waiting.is_in_doubt:
+                self._wait_again(waiting)
+        self._look()
+
+    def _may_reply(self, link: Link | None) -> bool:
+        """Return whether the leader's replies may still arrive on a link."""
+        return link is self._link or (link in self._old_links and self._old_links[link].may_reply)
 
     def _give_up(self, link: Link) -> None:
         """Stop waiting for the outcome of the calls that were sent on an old link."""
@@ -369,6 +385,8 @@ class Forwarder:
                 continue
             self._wait_again(waiting)
             call = waiting.call
+            if waiting.is_in_doubt:
+                continue
             if call.session in has_lost:
                 waiting.replace(call.refused(LeadershipLost()))
             elif call.has_writes:
@@ -394,7 +412,7 @@ class Forwarder:
         """Retry the calls of earlier terms, because the first entry of ``term`` is being applied."""
         void = {link for link, old in self._old_links.items() if old.is_marked and old.term < term}
         for waiting in self.waiting.values() if void else ():
-            if waiting.link in void:
+            if waiting.link in void and not waiting.is_in_doubt:
                 self._wait_again(waiting)
                 self._calls_returned += 1
         self.batches.log_begins(term)
@@ -414,7 +432,7 @@ class Forwarder:
         """Answer calls whose replies came from the log, unless the leader's reply arrived during a long entry."""
         for call_id, waiting in [item for item in answered if item[0] in self.waiting]:
             assert waiting.replies is not None
-            if waiting.is_in_doubt and waiting.link is self._link:
+            if waiting.is_in_doubt and self._may_reply(waiting.link):
                 self._is_settled = False
                 continue
             waiting.link = None

@@ -43,7 +43,7 @@ class Link(Protocol):
 class OldLink:
     """A retired link, on which nothing more is sent."""
 
-    __slots__ = ("has_ended", "is_marked", "term")
+    __slots__ = ("has_ended", "is_marked", "may_reply", "term")
 
     def __init__(self, term: int, is_marked: bool) -> None:
         self.term = term
@@ -51,6 +51,8 @@ class OldLink:
         self.is_marked = is_marked
         """Whether origin headers list its calls."""
         self.has_ended = False
+        self.may_reply = True
+        """Whether calls whose replies are not in the log still wait for this leader, which sends them in a transfer."""
 
 
 Dial = Callable[[str], Link]

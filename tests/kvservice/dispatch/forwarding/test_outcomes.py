@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS
 from kvservice.errors import LeadershipLost
 from kvservice.protocol import origins
 from kvservice.protocol.origins import end_of_origin_header
@@ -262,3 +263,50 @@ def test_a_write_of_the_log_whose_answer_is_lost_is_not_sent_again(cluster: Fake
     lost, count = peer.taken()
     assert (type(lost.cause), count) == (LeadershipLost, 2)
     assert cluster.benches["n3"].machine.databases[0].get(b"k") == 2
+
+
+REFUSED_IN_PART = [COUNT, [b"SETRANGE", b"text", b"5000", b"x"]]
+
+
+@pytest.mark.parametrize("next_leader", ["n2", "n3"])
+@pytest.mark.parametrize("is_committed_by_old_leader", [False, True])
+@pytest.mark.parametrize("commands", [[LONG_SCRIPT], REFUSED_IN_PART], ids=["long reply", "refused in part"])
+def test_a_reply_that_the_log_cannot_tell_comes_from_a_leader_that_has_handed_over(
+    commands, is_committed_by_old_leader: bool, next_leader: str
+) -> None:
+    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=4096)
+    cluster.settle()
+    peer = cluster.benches["n2"].peer()
+    if is_committed_by_old_leader:
+        log_comes_first(cluster, peer, commands)
+    else:
+        cluster.benches["n2"].connections.submit(peer, commands, None)
+        cluster.turn()
+        link = link_from(cluster, "n2")
+        link.send()
+        link.arrive()
+        cluster.turn()
+    cluster.elect(next_leader)
+    cluster.tell_all()
+    cluster.commit()
+    cluster.learn("n2")
+    cluster.turn()
+    cluster.benches["n2"].send(peer, "INCR k")
+    assert peer.taken() == []
+    cluster.settle()
+    *replies, count = peer.taken()
+    assert (replies[0], count) == (1 if commands is REFUSED_IN_PART else LONG_REPLY, 2)
+    assert not any(str(text).startswith("UNKNOWN") for text in texts(replies))
+
+
+def test_a_reply_that_the_log_cannot_tell_is_not_awaited_long_from_a_silent_leader(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    log_comes_first(cluster, peer, [LONG_SCRIPT])
+    cluster.elect("n3")
+    cluster.tell("n2")
+    cluster.commit()
+    cluster.learn("n2")
+    cluster.turn()
+    assert peer.taken() == []
+    cluster.pass_time(OLD_LEADER_SECONDS)
+    assert error_of(peer) is LeadershipLost
