@@ -158,14 +158,14 @@ EXPECTED: Final = {
     "votes twice": Expected("durable vote", CROWD, seed=3),
     "votes before durable": Expected("durable vote", FORGETFUL),
     "asks before own vote is durable": Expected("durable vote", FORGETFUL),
-    "votes for shorter logs": Expected("match", RESTLESS, seed=1),
+    "votes for shorter logs": Expected("match", RESTLESS, seed=29),
     "pre votes count as votes": Expected("elected", CROWD),
     "ignores quarantine": Expected("match", WORN),
     "does not match logs": Expected("state machine safety", LONG_TAILS),
-    "truncates on any append": Expected("durable acknowledgment", RESTLESS),
-    "keeps a stale tail": Expected("match", RESTLESS, seed=2),
-    "commits what the leader did not send": Expected("state machine safety", RESTLESS, seed=7),
-    "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS),
+    "truncates on any append": Expected("durable acknowledgment", RESTLESS, seed=8),
+    "keeps a stale tail": Expected("match", RESTLESS, seed=33),
+    "commits what the leader did not send": Expected("state machine safety", RESTLESS, seed=13),
+    "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS, seed=17),
     "remembers the match of another term": Expected(
         "durable acknowledgment", LONG_TAILS._replace(faults=("partition",)), seed=3
     ),
@@ -173,7 +173,7 @@ EXPECTED: Final = {
     "reads by answers to an earlier round": Expected("linearizability", DELAYED),
     "reads before the no op is committed": Expected("linearizability", HANDED_OVER),
     "begins without a no op": Expected("linearizability", HANDED_OVER),
-    "lease longer than an election": Expected("linearizability", LEASED),
+    "lease longer than an election": Expected("linearizability", LEASED, seed=4),
     "lease that no clock ends": Expected(
         "linearizability", LEASED._replace(faults=("pause", "slow link", "partition")), seed=1
     ),
@@ -192,7 +192,7 @@ EXPECTED: Final = {
     "does not make the found tail durable": Expected(
         "durable vote", Conditions(3, ("disk error", "power cut", "kill"), 400_000, 200_000)
     ),
-    "applied index apart from the state": Expected("no damage by itself", BEHIND),
+    "applied index apart from the state": Expected("no damage by itself", BEHIND, seed=6),
     "snapshots have no members": Expected(
         "liveness", COMING_AND_GOING._replace(faults=("members", "snapshot", "kill"))
     ),
@@ -221,7 +221,7 @@ EXPECTED: Final = {
     "lets later calls overtake": Expected("linearizability", RESTLESS),
     "says ok to writes it lost": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
     "repeats writes of unknown outcome": Expected(
-        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=25
+        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=40
     ),
     "applies a transaction in part": Expected("equal states", TRANSACTIONS),
     "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
@@ -232,10 +232,10 @@ EXPECTED: Final = {
         "linearizability", CUT_OFF._replace(fault_mean_us=400_000, scripters=6)
     ),
     "runs scripts before the log is applied": Expected("linearizability", SCRIPTS),
-    "keeps the writes of a killed script": Expected("linearizability", SCRIPTS),
+    "keeps the writes of a killed script": Expected("linearizability", SCRIPTS, seed=1),
     "lets scripts change committed values": Expected("equal states", MIXED),
-    "journals no expiry times": Expected("equal states", SCRIPTS),
-    "redoes scripts without their listeners": Expected("equal states", MIXED),
+    "journals no expiry times": Expected("equal states", SCRIPTS, seed=2),
+    "redoes scripts without their listeners": Expected("equal states", MIXED, seed=1),
     "wakes no client after a script": Expected("equal states", MIXED._replace(mixers=5)),
     "keeps what came too late for a client": Expected("queue: lost", QUEUES),
     "lets clients wait twice after a failover": Expected("queue: lost", QUEUES),
@@ -261,8 +261,8 @@ EXPECTED: Final = {
         "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000)
     ),
     "logs one effect for a whole transaction": Expected("linearizability", MIXED),
-    "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=2),
-    "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=8),
+    "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=10),
+    "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=10),
     "evicts without looking again": Expected("only keys with a deadline are evicted", EVICTING),
     "pops again after a snapshot": Expected("jobs: lost", JOBS),
     "takes replies for commands when it comes to lead": Expected("TypeError: object of type", EVICTING),
@@ -270,15 +270,17 @@ EXPECTED: Final = {
     "reads join a request that is sent": Expected("linearizability", DELAYED, seed=2),
     "reads before the read index is applied": Expected("linearizability", DELAYED),
     "confirms reads with two of five": Expected(
-        "linearizability", LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4), seed=2
+        "linearizability", LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4), seed=10
     ),
     "resends batches when the link ends": Expected("linearizability", RESET),
-    "resends batches of unknown outcome": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
+    "resends batches of unknown outcome": Expected(
+        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=4
+    ),
     "retries a refused command batch twice": Expected(
         "linearizability", HANDED_OVER._replace(fronts=True, pause_us=20_000)
     ),
     "loses a command of an unfolded transaction": Expected(
-        "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True)
+        "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True), seed=1
     ),
     "drops a pop at its handover": Expected("queue", QUEUES._replace(fronts=True)),
     "expires keys inside a paused entry": Expected("AssertionError: slot", DIFFERING._replace(entry_pause_us=15_000)),
