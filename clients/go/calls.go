@@ -97,7 +97,7 @@ func (c *Client) Exists(ctx context.Context, keys ...string) (uint64, error) {
 	return response.GetCount(), err
 }
 
-// Increment adds to the integer at a key, which is 0 if missing, and returns the sum.
+// Increment increments the integer at a key (0 if missing) and returns the new value.
 func (c *Client) Increment(ctx context.Context, key string, delta int64) (int64, error) {
 	request := &kvv1.IncrementRequest{
 		Database: c.options.database, Key: []byte(key), Delta: &delta, RequestId: c.newID(),

@@ -69,7 +69,7 @@ func (c *Client) HashDelete(ctx context.Context, key string, fields ...string) (
 	return response.GetDeleted(), err
 }
 
-// HashIncrement adds to the integer in a field, which is 0 if missing, and returns the sum.
+// HashIncrement increments the integer in a field (0 if missing) and returns the new value.
 func (c *Client) HashIncrement(ctx context.Context, key, field string, delta int64) (int64, error) {
 	request := &kvv1.HashIncrementRequest{
 		Database: c.options.database, Key: []byte(key), Field: []byte(field), Delta: &delta, RequestId: c.newID(),

@@ -267,6 +267,9 @@ func TestSortedSetsOnRealNodes(t *testing.T) {
 	count, err := client.SortedSetCount(ctx, "z", above)
 	check(t, err)
 	same(t, count, uint64(2))
+	if _, err = client.SortedSetCount(ctx, "z", redan.Range{Rank: &kvv1.RankRange{}}); !errors.Is(err, redan.ErrRejected) {
+		t.Fatalf("a count by rank returned %v", err)
+	}
 	above.Reverse, above.Limit = true, 1
 	members, err := client.SortedSetRange(ctx, "z", above)
 	check(t, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/redan-kv/redan/clients/go/kvv1"
@@ -57,7 +58,7 @@ func (c *Client) SortedSetAdd(ctx context.Context, key string, condition ScoreCo
 	return response.GetChanged(), err
 }
 
-// SortedSetIncrement adds to the score of a member, which is 0 if missing, and returns the sum.
+// SortedSetIncrement increments the score of a member (0 if missing) and returns the new value.
 func (c *Client) SortedSetIncrement(ctx context.Context, key, member string, delta float64) (float64, error) {
 	request := &kvv1.SortedSetIncrementRequest{
 		Database: c.options.database, Key: []byte(key), Member: []byte(member), Delta: &delta, RequestId: c.newID(),
@@ -131,10 +132,14 @@ func (c *Client) SortedSetRange(ctx context.Context, key string, which Range) ([
 }
 
 // SortedSetCount returns the number of members in a score range or lexicographic range, or of all members if neither is
-// set. It ignores Rank.
+// set. A range with Rank is rejected.
 func (c *Client) SortedSetCount(ctx context.Context, key string, which Range) (uint64, error) {
 	request := &kvv1.SortedSetCountRequest{Database: c.options.database, Key: []byte(key)}
 	switch {
+	case which.Rank != nil:
+		return 0, &Error{
+			Code: codes.InvalidArgument, Message: "members can be counted by score or by text, not by rank", outcome: ErrRejected,
+		}
 	case which.Score != nil:
 		request.Range = &kvv1.SortedSetCountRequest_Score{Score: which.Score}
 	case which.Text != nil:

@@ -299,7 +299,7 @@ export class Client extends Collections {
     );
   }
 
-  /** Add to the integer at a key, which is 0 if missing; return the sum, which has up to 64 bits. */
+  /** Increment the integer at a key (0 if missing); return the new value, which has up to 64 bits. */
   async increment(key: Text, delta: number | bigint = 1): Promise<bigint> {
     const request = {
       ...this.of(key),

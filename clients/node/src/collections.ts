@@ -132,7 +132,7 @@ export abstract class Collections {
     return Number(response.deleted);
   }
 
-  /** Add to the integer in a field, which is 0 if missing; return the sum. */
+  /** Increment the integer in a field (0 if missing); return the new value. */
   async hashIncrement(key: Text, field: Text, delta: number | bigint = 1): Promise<bigint> {
     const request = { ...this.of(key), field: encoded(field), delta: String(delta), requestId: this.newId() };
     const call: Unary<HashIncrementResponse__Output> = (kv, ...rest) => kv.hashIncrement(request, ...rest);
@@ -357,7 +357,7 @@ export abstract class Collections {
     return Number(response.changed);
   }
 
-  /** Add to the score of a member, which is 0 if missing; return the sum. */
+  /** Increment the score of a member (0 if missing); return the new value. */
   async sortedSetIncrement(key: Text, member: Argument, delta = 1): Promise<number> {
     const request = { ...this.of(key), member: encoded(member), delta, requestId: this.newId() };
     const call: Unary<SortedSetIncrementResponse__Output> = (kv, ...rest) => kv.sortedSetIncrement(request, ...rest);

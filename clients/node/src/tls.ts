@@ -22,7 +22,7 @@ export function transportOf(tls: TlsOptions | boolean = false): Transport {
     throw new RangeError('tls.ca holds no certificate: it takes the content of a PEM file, not its path');
   }
   if ((context.cert === undefined) !== (context.key === undefined)) {
-    throw new RangeError('tls.cert and tls.key are given together, or not at all');
+    throw new RangeError('tls.cert and tls.key must be given together');
   }
   const secureContext = createSecureContext(context);
   return (address) => {

@@ -47,7 +47,7 @@ class AsyncCollections:
         return await self._run(self._requests.hash_delete(key, fields))
 
     async def hash_increment(self, key: Text, field: Text, delta: int = 1) -> int:
-        """Add to the integer in a field, which is 0 if missing; return the sum."""
+        """Increment the integer in a field (0 if missing); return the new value."""
         return await self._run(self._requests.hash_increment(key, field, delta))
 
     async def hash_expire(
@@ -210,7 +210,7 @@ class AsyncCollections:
         return await self._run(self._requests.sorted_set_add(key, scores, condition))
 
     async def sorted_set_increment(self, key: Text, member: Argument, delta: float = 1.0) -> float:
-        """Add to the score of a member, which is 0 if missing; return the sum."""
+        """Increment the score of a member (0 if missing); return the new value."""
         return await self._run(self._requests.sorted_set_increment(key, member, delta))
 
     async def sorted_set_remove(self, key: Text, *members: Argument, within: Range | None = None) -> int:

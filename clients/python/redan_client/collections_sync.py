@@ -48,7 +48,7 @@ class Collections:
         return self._run(self._requests.hash_delete(key, fields))
 
     def hash_increment(self, key: Text, field: Text, delta: int = 1) -> int:
-        """Add to the integer in a field, which is 0 if missing; return the sum."""
+        """Increment the integer in a field (0 if missing); return the new value."""
         return self._run(self._requests.hash_increment(key, field, delta))
 
     def hash_expire(
@@ -209,7 +209,7 @@ class Collections:
         return self._run(self._requests.sorted_set_add(key, scores, condition))
 
     def sorted_set_increment(self, key: Text, member: Argument, delta: float = 1.0) -> float:
-        """Add to the score of a member, which is 0 if missing; return the sum."""
+        """Increment the score of a member (0 if missing); return the new value."""
         return self._run(self._requests.sorted_set_increment(key, member, delta))
 
     def sorted_set_remove(self, key: Text, *members: Argument, within: Range | None = None) -> int:

@@ -157,7 +157,7 @@ class Client(Collections):
         return self._run(self._requests.exists(keys).reading(read_mode))
 
     def increment(self, key: Text, delta: int = 1) -> int:
-        """Add to the integer at a key, which is 0 if missing; return the sum."""
+        """Increment the integer at a key (0 if missing); return the new value."""
         return self._run(self._requests.increment(key, delta))
 
     def expire(

@@ -36,7 +36,7 @@ class Tls:
         all nodes must have; the default is the host of each address.
         """
         if (cert is None) != (key is None):
-            raise ValueError("cert and key are given together, or not at all")
+            raise ValueError("cert and key must be given together")
         ca = ssl.get_default_verify_paths().cafile if ca is None else ca
         self.ca, self.cert, self.key, self.server_name = ca, cert, key, server_name
         self.credentials = grpc.ssl_channel_credentials(

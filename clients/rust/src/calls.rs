@@ -26,6 +26,8 @@ pub struct Call<Q, R, T> {
     /// How long a node may wait before it answers.
     pub(crate) waits: Duration,
     pub(crate) read: fn(R) -> T,
+    /// The error for an invalid option. The request is then not sent.
+    pub(crate) invalid: Option<Error>,
 }
 
 impl<Q: Method, T: Send + 'static> IntoFuture for Call<Q, Q::Response, T> {
@@ -34,6 +36,9 @@ impl<Q: Method, T: Send + 'static> IntoFuture for Call<Q, Q::Response, T> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
+            if let Some(error) = self.invalid {
+                return Err(error);
+            }
             let response = self.client.run(self.request, self.repetition, self.waits).await?;
             Ok((self.read)(response))
         })

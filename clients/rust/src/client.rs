@@ -227,7 +227,7 @@ impl Client {
 
     /// Returns a call that is made when it is awaited.
     pub(crate) fn call<Q: Method, T>(&self, request: Q, read: fn(Q::Response) -> T) -> Call<Q, Q::Response, T> {
-        Call { client: self.clone(), request, repetition: Q::REPETITION, waits: Duration::ZERO, read }
+        Call { client: self.clone(), request, repetition: Q::REPETITION, waits: Duration::ZERO, read, invalid: None }
     }
 
     /// Makes a call, as often as is safe.

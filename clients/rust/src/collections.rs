@@ -81,7 +81,7 @@ impl Client {
         self.call(request, |response| response.deleted)
     }
 
-    /// Adds to the integer in a field, which is 0 if missing, and returns the sum.
+    /// Increments the integer in a field (0 if missing) and returns the new value.
     pub fn hash_increment(
         &self,
         key: impl Into<Vec<u8>>,

@@ -49,7 +49,7 @@ impl Error {
     /// Returns the outcome: `Rejected`, `NotApplied` or `Unknown`.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Self::NotApplied(_) => Outcome::NotApplied,
+            Self::NotApplied(_) | Self::LockHeld(_) => Outcome::NotApplied,
             Self::OutcomeUnknown(_) => Outcome::Unknown,
             _ => Outcome::Rejected,
         }

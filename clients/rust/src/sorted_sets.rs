@@ -8,6 +8,7 @@ use crate::{
     calls::Call,
     client::Client,
     commands::{encoded, encoded_all},
+    error::Error,
     strings::Of,
     stubs::kv::{
         self, RankRange, ScoreCondition, ScoreRange, ScoredMember, TextRange, sorted_set_count_request,
@@ -73,7 +74,7 @@ impl Client {
         self.call(request, |response| response.changed)
     }
 
-    /// Adds to the score of a member, which is 0 if missing, and returns the sum.
+    /// Increments the score of a member (0 if missing) and returns the new value.
     pub fn sorted_set_increment(
         &self,
         key: impl Into<Vec<u8>>,
@@ -209,13 +210,16 @@ impl<R, T> Call<kv::SortedSetRangeRequest, R, T> {
 }
 
 impl<R, T> Call<kv::SortedSetCountRequest, R, T> {
-    /// Counts only the members in a score range or lexicographic range. A range of ranks is ignored.
+    /// Counts only the members in a score range or lexicographic range. With a range of ranks, the call fails.
     pub fn within(mut self, members: Members) -> Self {
         use sorted_set_count_request::Range;
         self.request.range = match members.0 {
             Within::Score(range) => Some(Range::Score(range)),
             Within::Text(range) => Some(Range::Text(range)),
-            Within::Rank(_) => None,
+            Within::Rank(_) => {
+                self.invalid = Some(Error::invalid("members can be counted by score or by text, not by rank"));
+                None
+            }
         };
         self
     }

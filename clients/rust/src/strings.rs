@@ -59,7 +59,7 @@ impl Client {
         self.call(request, |response| response.count)
     }
 
-    /// Adds to the integer at a key, which is 0 if missing, and returns the sum.
+    /// Increments the integer at a key (0 if missing) and returns the new value.
     pub fn increment(&self, key: impl Into<Vec<u8>>, delta: i64) -> Of<kv::IncrementRequest, i64> {
         let request = kv::IncrementRequest {
             database: self.database,

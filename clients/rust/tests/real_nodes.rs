@@ -9,8 +9,8 @@ use std::{
 };
 
 use redan_client::{
-    Bytes, ChangeKind, Client, Command, CompareResult, Error, ExpireCondition, Keys, ListEnd, Members, ReadMode,
-    ScoreCondition, ScoredMember, SetOperation, Ttl, Value,
+    Bytes, ChangeKind, Client, Command, CompareResult, Error, ExpireCondition, Keys, ListEnd, Members, Outcome,
+    ReadMode, ScoreCondition, ScoredMember, SetOperation, Ttl, Value,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -200,6 +200,7 @@ async fn sorted_sets() {
     assert_eq!(range.await, Ok(vec![scored("b", 2.0)]));
     assert_eq!(client.sorted_set_count("z").await, Ok(3));
     assert_eq!(client.sorted_set_count("z").within(Members::scores(1.0..2.0)).await, Ok(1));
+    assert!(matches!(client.sorted_set_count("z").within(Members::ranks(0, 1)).await, Err(Error::Request(_))));
     let popped = client.sorted_set_pop(["none", "z"]).highest().count(1).await;
     assert_eq!(popped, Ok(Some(("z".into(), vec![scored("c", 3.5)]))));
     assert_eq!(client.sorted_set_remove("z", ["a", "none"]).await, Ok(1));
@@ -305,7 +306,8 @@ async fn what_a_lease_holds_is_gone_with_it() {
 async fn one_after_the_other_holds_a_lock() {
     let client = client(2).await;
     let first = client.lock("one").await.unwrap();
-    assert!(matches!(client.lock("one").wait(Duration::ZERO).await, Err(Error::LockHeld(_))));
+    let held = client.lock("one").wait(Duration::ZERO).await;
+    assert!(matches!(&held, Err(error @ Error::LockHeld(_)) if error.outcome() == Outcome::NotApplied));
     let waiting = tokio::spawn(client.lock("one").wait(Duration::from_secs(60)).into_future());
     while client.get_lock("one").await.unwrap().waiting == 0 {
         tokio::task::yield_now().await;

@@ -96,7 +96,7 @@ abstract class AsyncCollections<V> extends AsyncStrings<V> {
     return write(KVServiceGrpc.getHashDeleteMethod(), request, response -> response.getDeleted());
   }
 
-  /** Adds to the integer in a field, which is 0 if missing, and returns the sum. */
+  /** Increments the integer in a field (0 if missing) and returns the new value. */
   public CompletableFuture<Long> hashIncrement(String key, String field, long delta) {
     var request =
         HashIncrementRequest.newBuilder()

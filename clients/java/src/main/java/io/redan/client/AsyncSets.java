@@ -155,7 +155,7 @@ abstract class AsyncSets<V> extends AsyncCollections<V> {
     return write(KVServiceGrpc.getSortedSetAddMethod(), request, response -> response.getChanged());
   }
 
-  /** Adds to the score of a member, which is 0 if missing, and returns the sum. */
+  /** Increments the score of a member (0 if missing) and returns the new value. */
   public CompletableFuture<Double> sortedSetIncrement(String key, String member, double delta) {
     var request =
         SortedSetIncrementRequest.newBuilder()

@@ -110,12 +110,12 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
     return read(KVServiceGrpc.getExistsMethod(), request, response -> response.getCount());
   }
 
-  /** Adds 1 to the integer at a key, which is 0 if missing, and returns the sum. */
+  /** Increments the integer at a key (0 if missing) by 1 and returns the new value. */
   public CompletableFuture<Long> increment(String key) {
     return increment(key, 1);
   }
 
-  /** Adds to the integer at a key, which is 0 if missing, and returns the sum. */
+  /** Increments the integer at a key (0 if missing) and returns the new value. */
   public CompletableFuture<Long> increment(String key, long delta) {
     var request = IncrementRequest.newBuilder().setKey(Text.encoded(key)).setDelta(delta);
     return write(KVServiceGrpc.getIncrementMethod(), request, response -> response.getValue());

@@ -46,7 +46,7 @@ abstract class Collections<V> extends Strings<V> {
     return Waiting.on(async.hashDelete(key, fields));
   }
 
-  /** Adds to the integer in a field, which is 0 if missing, and returns the sum. */
+  /** Increments the integer in a field (0 if missing) and returns the new value. */
   public long hashIncrement(String key, String field, long delta) {
     return Waiting.on(async.hashIncrement(key, field, delta));
   }

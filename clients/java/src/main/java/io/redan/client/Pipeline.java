@@ -44,7 +44,7 @@ public final class Pipeline<V> {
     return command(Commands.with("DEL", keys));
   }
 
-  /** Adds to an integer; the reply is the sum. */
+  /** Increments the integer at a key; the reply is the new value. */
   public Pipeline<V> increment(String key, long delta) {
     return command("INCRBY", key, delta);
   }

@@ -71,7 +71,7 @@ abstract class Sets<V> extends Collections<V> {
     return Waiting.on(async.sortedSetAdd(key, scores, condition));
   }
 
-  /** Adds to the score of a member, which is 0 if missing, and returns the sum. */
+  /** Increments the score of a member (0 if missing) and returns the new value. */
   public double sortedSetIncrement(String key, String member, double delta) {
     return Waiting.on(async.sortedSetIncrement(key, member, delta));
   }

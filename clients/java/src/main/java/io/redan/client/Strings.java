@@ -51,12 +51,12 @@ abstract class Strings<V> {
     return Waiting.on(async.exists(keys));
   }
 
-  /** Adds 1 to the integer at a key, which is 0 if missing, and returns the sum. */
+  /** Increments the integer at a key (0 if missing) by 1 and returns the new value. */
   public long increment(String key) {
     return Waiting.on(async.increment(key));
   }
 
-  /** Adds to the integer at a key, which is 0 if missing, and returns the sum. */
+  /** Increments the integer at a key (0 if missing) and returns the new value. */
   public long increment(String key, long delta) {
     return Waiting.on(async.increment(key, delta));
   }
