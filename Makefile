@@ -84,7 +84,7 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: check-and-core pytest-basic ## Lint, types and the main tests, which need no root and no other toolchain; 10 minutes
+test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 10 minutes
 
 .PHONY: check-and-core
 check-and-core: install
@@ -100,7 +100,7 @@ pytest-basic: install
 	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: test-all
-test-all: ## `make test` and all other tests of CI; needs root and every tool, and skips nothing
+test-all: ## Run `make test` and all other tests of CI; needs root and every tool, and skips nothing
 	.ci/run
 
 # The tests of one job of CI, apart from those of `make test`.
@@ -133,7 +133,7 @@ client-tools: debian-clients clients
 check: lint typecheck proto-check config-check helm-check ## Lint, type checks, and checks that generated files are up to date
 
 .PHONY: lint
-lint: install ## Ruff: rules and format; hadolint for the Dockerfile
+lint: install ## Run ruff on the code and hadolint on the Dockerfile
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/hadolint Dockerfile
@@ -144,7 +144,7 @@ format: install ## Apply ruff's fixes and formatting
 	$(BIN)/ruff format .
 
 .PHONY: typecheck
-typecheck: install ## mypy --strict on the program, the Python client and the chart's generator
+typecheck: install ## Run mypy --strict on the program, the Python client and the chart's generator
 	$(BIN)/mypy
 
 .PHONY: proto
@@ -234,7 +234,7 @@ test-security: clients ## Test TLS, ACL users and secrets, with stock clients an
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-sanitizers
-test-sanitizers: install ## The tests of the compiled modules, and short fuzzing, under ASan and UBSan; needs gcc
+test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
 	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not slow and not tools and not root and not nightly' -k 'not lupa and not fallback' \
 		$(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
@@ -244,7 +244,7 @@ fuzz: install ## Feed damaged inputs to each parser for FUZZ_SECONDS, under ASan
 	TEST_FUZZ_SECONDS=$(FUZZ_SECONDS) TEST_FUZZ_SEED=$(FUZZ_SEED) .ci/sanitizers -n $(JOBS) -rP tests/fuzz $(PYTEST_ARGS)
 
 .PHONY: test-console
-test-console: console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
+test-console: console-tools ## Test the HTTP API, and the console in headless Chromium; screenshots go to build/console
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
@@ -256,11 +256,11 @@ test-helm: debian-deployment chart-tools helm-check ## Check the chart with Helm
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
-test-manifest: install chart-tools s3-tools ## The chart's pods and jobs as processes: TLS only, backups, a full volume
+test-manifest: install chart-tools s3-tools ## Run the chart's pods and jobs as local processes: TLS only, backups, a full volume
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
 
 .PHONY: test-kubernetes
-test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## Chart and image on a real Kubernetes, under writes; needs root; DRILL_ARGS="grow evict"
+test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## Test chart and image on a real Kubernetes; needs root; DRILL_ARGS="grow evict"
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
 .PHONY: image
@@ -272,11 +272,11 @@ test-image: install chart-tools image ## Run the image with runc as Docker, the 
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: test-platforms
-test-platforms: debian-deployment ## `make run` and `make test` in a bare Debian 13 and 12, and on Python 3.14; needs root
+test-platforms: debian-deployment ## Try `make run` and `make test` on a bare Debian 13 and 12, and on Python 3.14; needs root
 	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
-pytest: install ## Tests of your choice: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
+pytest: install ## Run selected tests: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
@@ -288,7 +288,7 @@ test-clients: client-unit-tests ## Test the clients in all languages through a f
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: ## test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
+nightly: ## Run test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
@@ -324,7 +324,7 @@ bench: debian-bench bench-tools ## Compare with Redis and Valkey, 35 minutes; JS
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: soak
-soak: install bench-tools ## Three nodes with large data under real programs, 40 minutes; SOAK_ARGS="--minutes 10"
+soak: install bench-tools ## Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
 .PHONY: bench-cluster
@@ -332,11 +332,11 @@ bench-cluster: debian-bench ## Compare three nodes with three of etcd, 10 minute
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
 .PHONY: bench-features
-bench-features: debian-bench bench-tools ## Large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
+bench-features: debian-bench bench-tools ## Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.features $(BENCH_ARGS)
 
 .PHONY: bench-decisions
-bench-decisions: debian-bench bench-tools ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-bench bench-tools ## Repeat the measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs

@@ -35,7 +35,7 @@ The segments before it, and all together:
     I  a header fails its checksum, or has the wrong salt or number                     Damaged
     J  a number is missing or twice, first indexes decrease                             Damaged
     K  X is reached and the frame before it does not say that a segment follows         Damaged
-    L  the next header continues another frame than the last one                        Damaged: stale or swapped
+    L  the next header continues another frame than the last one                        Damaged: outdated
     M  no segment, though the log was created before                                    Damaged: the log is missing
     N  no segment, and none is expected                                                 a new log
 
@@ -128,7 +128,9 @@ def check_link(segment: SegmentFile, header: SegmentHeader, previous_crc: int) -
     """Raise `Damaged` when a segment does not continue the frame that the one before ends with (L)."""
     if header.previous_crc != previous_crc:
         raise Damaged(
-            str(segment.path), 0, "it does not continue the segment before it: one of the two is stale or swapped"
+            str(segment.path),
+            0,
+            "it does not continue the previous segment: one of the two is outdated or was replaced",
         )
 
 

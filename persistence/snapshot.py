@@ -304,10 +304,10 @@ class SnapshotReader:
 
     def _checked_footer(self, offset: int, end: int, stored: bytes, count: int) -> SnapshotFooter:
         if len(stored) < FOOTER.size or end != self._size:
-            raise Damaged(str(self.path), offset, "bytes follow the footer, or it is cut short")
+            raise Damaged(str(self.path), offset, "the footer is truncated, or is followed by more bytes")
         chunk_count, item_count = FOOTER.unpack_from(stored)
         if chunk_count != count:
-            raise Damaged(str(self.path), offset, f"{count} chunks are there, the footer says {chunk_count}")
+            raise Damaged(str(self.path), offset, f"{count} chunks were found, but the footer says {chunk_count}")
         return SnapshotFooter(chunk_count, item_count, stored[FOOTER.size :])
 
 

@@ -126,7 +126,7 @@ class NodeIdentity:
         ``expected`` is the name of the peer that was dialed; None for an incoming stream.
         """
         if not greeting.sender:
-            raise GreetingRefused("the first request of a stream has to be a greeting that names its sender")
+            raise GreetingRefused("the first request of a stream must be a greeting that names its sender")
         if greeting.cluster_id != self.cluster_id:
             raise GreetingRefused(
                 f"{greeting.sender} belongs to cluster {greeting.cluster_id or '(none)'}, and {self.name} to "

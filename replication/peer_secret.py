@@ -132,7 +132,7 @@ class ClusterSecret:
         if not _NAME.fullmatch(name):
             raise Unproven("it sent an invalid node name")
         if len(nonce) != NONCE_BYTES:
-            raise Unproven(f"its nonce has {len(nonce)} bytes, and {NONCE_BYTES} are wanted")
+            raise Unproven(f"its nonce has {len(nonce)} bytes, and {NONCE_BYTES} are required")
         now_s = monotonic()
         issued = self._issued
         while issued and (len(issued) >= ISSUED_MAX or next(iter(issued.values())).until_s < now_s):

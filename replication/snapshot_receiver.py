@@ -85,7 +85,9 @@ class _Partial:
         assert self._handle is not None
         content = chunk.content
         if chunk.offset != self.written:
-            raise TransferRefused(f"a chunk at offset {chunk.offset} came, and {self.written} bytes are here")
+            raise TransferRefused(
+                f"a chunk at offset {chunk.offset} arrived, but {self.written} bytes have been received"
+            )
         if not content or len(content) > CHUNK_BYTES_MAX or self.written + len(content) > self.header.size_bytes:
             raise TransferRefused(f"a chunk of {len(content)} bytes at offset {chunk.offset} does not fit")
         if value(content) != chunk.crc32c:

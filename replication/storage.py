@@ -239,7 +239,7 @@ class Storage:
         terms.runs = list(self._terms.runs)
         written = min(to_index, self.wal.last_index)
         if from_index <= written and (from_index < self.wal.first_index or terms.term_of(from_index) is None):
-            raise self._damaged(f"the entry {from_index} is not there: the log begins later")
+            raise self._damaged(f"the entry {from_index} is not in the log, which begins later")
         wanted = from_index
         for record in self.wal.records(from_index):
             # An index may occur several times if it was replaced, or even restored. Index and term identify the entry.
@@ -251,7 +251,7 @@ class Storage:
                     if wanted > to_index:
                         return
         if wanted <= written:
-            raise self._damaged(f"the entry {wanted} is not there, though the log was written up to {written}")
+            raise self._damaged(f"the entry {wanted} is missing, although the log was written up to {written}")
 
     def bytes_from(self, index: int) -> int:
         """Return about how many bytes the log holds from ``index`` on: whole segments, the one with it included."""

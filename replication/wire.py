@@ -237,7 +237,7 @@ def _decode_with_protobuf(content: bytes) -> Batch:
         else:
             messages.append(_DECODERS[body](encoded.term, getattr(encoded, body)))
     if position != end:
-        raise WireError(f"{end - position} bytes of payload belong to no entry")
+        raise WireError(f"{end - position} bytes of payload do not belong to any entry")
     digest: StateDigest | None = None
     if request.HasField("state_digest"):
         field = request.state_digest

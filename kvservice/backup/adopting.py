@@ -56,7 +56,7 @@ async def adopt(sources: ShardSources, endpoints: Sequence[str], *, is_confirmed
         source = sources.source_at(endpoint)
         state = await _state_of(source)
         if state.shard in new:
-            raise UsageError(f"{endpoint} is a second node of shard {state.shard}; name one node of each new shard")
+            raise UsageError(f"{endpoint} is another node of shard {state.shard}; name one node of each new shard")
         new[state.shard], states[state.shard] = source, state
     plan = _newest(states)
     living = {number: source for number, source in new.items() if _is_adopted(states[number])}
@@ -112,7 +112,7 @@ async def _check(
         if planned.cluster_id != source.status.cluster_id:
             with suppress(NodeError):
                 old = (await sources.of(planned.cluster_id).find(with_members=True))[0]
-                raise UsageError(f"shard {number} still has a node at {old.endpoint}; stop all its nodes for good")
+                raise UsageError(f"shard {number} still has a node at {old.endpoint}; stop all its nodes permanently")
     wrong = [
         (first, last) for first, last, is_wrong in runs_of(disagreeing(it.slots for it in states.values())) if is_wrong
     ]

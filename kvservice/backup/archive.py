@@ -153,7 +153,9 @@ class Archive:
             digest.update(content)
             yield content
         if digest.hexdigest() != snapshot.sha256:
-            raise DamageError(f"{snapshot.folder} is damaged: its parts do not add up to the file that the node sent")
+            raise DamageError(
+                f"{snapshot.folder} is damaged: its parts do not have the checksum of the node's snapshot"
+            )
 
     async def read_log(
         self, files: Sequence[LogFile], after_index: int = 0
@@ -179,7 +181,7 @@ class Archive:
         if cluster_id != self.catalog.cluster_id:
             raise DamageError(f"{file.name} belongs to another cluster, {cluster_id}")
         if not entries or file.name != _log_name(entries, content):
-            raise DamageError(f"{file.name} does not contain the entries that its name gives")
+            raise DamageError(f"{file.name} does not contain the range of entries in its name")
         return entries
 
     async def _checked(self, name: str) -> bytes:

@@ -146,7 +146,7 @@ class ClusterBackup:
         else:
             raise NodeError("the shards of the cluster keep changing")
         if (latest_ms := archives.latest_ms()) is None or latest_ms < floor_ms:
-            raise NodeError("the logs of the shards have no moment in common since this backup began")
+            raise NodeError("the logs of the shards cover no common point in time since this backup began")
         # Only now, or the console and the alarms of one shard would show a backup that cannot be restored.
         await _all(self._backup_of(shard).record() for shard in shards)
         if self._snapshots() != snapshots:

@@ -142,7 +142,7 @@ class Source:
                 if not isinstance(response, backup_pb2.ReadSnapshotResponse | backup_pb2.ReadLogResponse):
                     return
                 if response.header.cluster_id != self.status.cluster_id:
-                    raise NodeError(f"{self.endpoint}: a node of another cluster answers there now")
+                    raise NodeError(f"{self.endpoint}: the address now belongs to a node of another cluster")
                 yield response
         finally:
             call.cancel()
@@ -157,7 +157,7 @@ class Source:
         try:
             yield
         except TimeoutError:
-            raise NodeError(f"{self.endpoint}: no answer in time") from None
+            raise NodeError(f"{self.endpoint}: timed out") from None
         except grpc.aio.AioRpcError as error:
             failure = explained(self.endpoint, error)[0]
             if failure.reason == "NOT_KEPT":

@@ -161,7 +161,7 @@ class Backup:
 
     def _require_ready(self, source: Source) -> None:
         if source.status.cluster_id != self._sources.cluster_id:
-            raise NodeError(f"{source.endpoint}: a node of another cluster answers there now")
+            raise NodeError(f"{source.endpoint}: the address now belongs to a node of another cluster")
         if source.status.not_ready and not self._options.is_stale:
             hint = "" if self._options.follow else " (--stale takes what it has)"
             raise NodeError(f"{source.status.node} is not ready: {', '.join(source.status.not_ready)}{hint}")
@@ -230,7 +230,7 @@ class Backup:
         if catalog.cluster_id not in ("", cluster_id):
             raise UsageError(
                 f"{store.target} holds backups of the cluster {catalog.cluster_id}, and this one is {cluster_id}; "
-                "each cluster needs a target of its own, also one that was restored"
+                "each cluster needs its own target, even a restored one"
             )
         catalog.cluster_id = cluster_id
 

@@ -174,7 +174,7 @@ def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_nam
     from redan_client import Tls
 
     if (cert is None) != (key is None):
-        refuse("--cert and --key are given together, or not at all")
+        refuse("--cert and --key must be given together")
     try:
         return Tls(cacert, cert=cert, key=key, server_name=bare(server_name or "") or None)
     except OSError as error:

@@ -212,7 +212,9 @@ class _Translation:
         if "::" not in hosts:
             return hosts
         if "0.0.0.0" not in hosts:
-            raise bind.refusal("every IPv6 address means every IPv4 address too; add *, or name the addresses")
+            raise bind.refusal(
+                "listening on all IPv6 addresses includes all IPv4 addresses; add *, or list the addresses"
+            )
         return ["::"]
 
     def _take_output_limits(self, directive: Directive) -> None:

@@ -135,7 +135,7 @@ class Administration:
         node = self._leading()
         target = to or furthest_voter(self._members, node.raft.progress)
         if not target:
-            raise ChangeRefused("there is no other voter that answers")
+            raise ChangeRefused("no other voter is reachable")
         self._require_member(target)
         if target not in self._members.configuration.voters:
             raise ChangeRefused(f"{target}: {Refusal.NOT_A_VOTER.value}")

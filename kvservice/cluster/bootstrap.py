@@ -225,8 +225,8 @@ async def _refuse_duplicate(asker: Asker, newcomer: Newcomer, *configurations: C
         _, found = await _ask(asker, newcomer, newcomer.name, address, {})
         if found is not None and (not found.is_fresh or found.directory_id != newcomer.directory_id):
             raise BootstrapRefused(
-                f"another node named {newcomer.name} lives at {address}, with a data directory of its own: names have "
-                "to differ, and a node runs once"
+                f"another node named {newcomer.name} lives at {address} with its own data directory; each node needs "
+                "a unique name"
             )
 
 

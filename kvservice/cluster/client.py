@@ -151,7 +151,7 @@ def explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
             elsewhere = str(info.metadata.get("leader_grpc_address", "")) if info.reason == NOT_LEADER else ""
             return CallFailed(f"{endpoint}: {error.details()}", str(info.reason)), elsewhere
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return CallFailed(f"{endpoint}: no answer in time"), ""
+        return CallFailed(f"{endpoint}: timed out"), ""
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return CallFailed(f"{endpoint}: not the gRPC address of a node: what answers there knows no such call"), ""
     if error.code() is grpc.StatusCode.UNAVAILABLE:

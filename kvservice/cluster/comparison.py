@@ -127,8 +127,8 @@ class Comparison:
                 break
         if not met or len(met) < min(2, len(members)):
             raise RepairRefused(
-                "no two members could be compared: they have to run this version, answer, be at the same entry, and "
-                "not be busy with another comparison"
+                "no two members could be compared: they must run this version, be reachable, be at the same log index, "
+                "and not be busy with another comparison"
             )
         return met
 

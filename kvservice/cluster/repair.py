@@ -220,7 +220,9 @@ class Repair:
                 await until(lambda: loader.is_settled or node.has_newer_snapshot)
                 # Reapplying needs this node's log to continue exactly where the received snapshot ends.
                 if node.has_newer_snapshot or node.raft.log.term_of(snapshot.last_index) != snapshot.last_term:
-                    raise RepairAbandoned(f"this node's log does not reach back to the state of {source}")
+                    raise RepairAbandoned(
+                        f"this node's log no longer has the entries that follow the state of {source}"
+                    )
             except RepairAbandoned:
                 loader.go_on()
                 raise

@@ -98,7 +98,7 @@ class BackupService:
         try:
             plan = [b"%d" % request.version, Plan.decode(request.plan).encode()] if request.plan else []
         except ValueError:
-            raise InvalidField("plan", "is not a plan") from None
+            raise InvalidField("plan", "is not a valid slot plan") from None
         await self._apply(context, [ADOPT, *plan])
         return backup_pb2.AdoptPlanResponse(header=self._backend.header())
 
@@ -119,7 +119,7 @@ class BackupService:
         """Stream a new snapshot, or resume an earlier one at an offset."""
         self._authorize(context)
         if request.offset > request.resume.size_bytes:
-            raise InvalidField("offset", "is beyond the end of the file that is resumed")
+            raise InvalidField("offset", "is beyond the end of the file whose download is being resumed")
         # Raises Loading: a node that is still loading may not know its ACL users yet.
         serving_node(self._replica)
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._backend.header())

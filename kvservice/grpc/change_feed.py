@@ -180,7 +180,7 @@ class ChangeFeedService:
                 return Scope(database, prefix, prefix_end(prefix))
             case "range":
                 return Scope(database, *check_range(request.range, config))
-        raise InvalidField("keys", "has to be a key, a prefix or a range")
+        raise InvalidField("keys", "must be a key, a prefix or a range")
 
     def _start_of(self, request: kv_pb2.WatchRequest, scope: Scope, session: ApiSession) -> Position:
         """Return where in this shard's log a feed begins. Raise Moved or Compacted for a position of another shard."""

@@ -56,7 +56,7 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
     if needs_connection(args, table):
         shown = b" ".join(args[:2] if name == b"CLIENT" else args[:1])[:64].decode("utf-8", "replace")
         hint = "; set the field database" if name == b"SELECT" else ""
-        return RequestError(f"'{shown}' is about a connection, and a call is none{hint}")
+        return RequestError(f"'{shown}' needs a Redis connection, and cannot be used in this call{hint}")
     if len(args) > ARGS_MAX:
         return RequestError(f"a command must have between 1 and {ARGS_MAX} arguments, got {len(args)}")
     longest = max(map(len, args))

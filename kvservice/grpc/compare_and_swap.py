@@ -48,7 +48,7 @@ class CompareAndSwap:
         if request.HasField("value"):
             change = expiring([b"SET", key, check_value(request.value, "value", config)], request)
         elif request.WhichOneof("expiry") is not None:
-            raise InvalidField("expiry", "goes with value only: without one the key is removed")
+            raise InvalidField("expiry", "requires value, because without a value the key is removed")
         else:
             change = [b"DEL", key]
         look = [b"GET", key]

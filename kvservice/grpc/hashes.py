@@ -48,7 +48,7 @@ class HashCalls:
         key = check_key(request.key, "key", self._config)
         pairs = check_entries(request.entries, self._config)
         if request.if_absent and len(pairs) != 2:
-            raise InvalidField("if_absent", "goes with one entry only")
+            raise InvalidField("if_absent", "requires exactly one entry")
         command = b"HSETNX" if request.if_absent else b"HSET"
         added = integer_of(await self._backend.once(context, request, [command, key, *pairs]))
         return kv_pb2.HashSetResponse(header=self._backend.header(), added=added)

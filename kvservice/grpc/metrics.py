@@ -26,9 +26,11 @@ class CallMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield all families."""
         calls = CounterMetricFamily(
-            "redan_grpc_calls", "Calls that ended; a client that went away is CANCELLED.", labels=["method", "code"]
+            "redan_grpc_calls",
+            "Finished calls; the code is CANCELLED if the client disconnected.",
+            labels=["method", "code"],
         )
-        running = GaugeMetricFamily("redan_grpc_calls_running", "Calls that have not ended.", labels=["method"])
+        running = GaugeMetricFamily("redan_grpc_calls_running", "Calls in progress.", labels=["method"])
         durations = HistogramMetricFamily(
             "redan_grpc_call_duration_seconds",
             "Time from the arrival of a unary call to its end, the wait for the log included.",

@@ -71,7 +71,9 @@ class RepairService:
         """Authorize the caller and return the comparison and repair objects. Raise Loading, NoPermission."""
         with self._backend.session(context) as session:
             if session.forbids is not None:
-                raise NoPermission("this shows or replaces any key, so it needs a user with the rules +@all ~* &*")
+                raise NoPermission(
+                    "this call can show or replace any key, so it needs a user with the rules +@all ~* &*"
+                )
         repairs = self._vitals.repairs() if self._vitals is not None else None
         if repairs is None:
             raise Loading

@@ -147,7 +147,7 @@ class ShardService:
     def _authorize(self, context: CallContext) -> None:
         with self._backend.session(context) as session:
             if session.forbids is not None:
-                raise NoPermission("this moves any key, so it needs a user with the rules +@all ~* &*")
+                raise NoPermission("this call can move any key, so it needs a user with the rules +@all ~* &*")
 
     async def _current_plan(self) -> Plan | None:
         """Return shard 0's plan, once this node's map follows it. Raise RedanError."""

@@ -79,7 +79,7 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
             return Comparison(HELD, key, b"%d" % compare.lock_token)
         case "version":
             if compare.result not in VERSION_WORDS:
-                raise InvalidField(f"{field}.result", "must be equal or not equal where versions are compared")
+                raise InvalidField(f"{field}.result", "must be equal or not equal when versions are compared")
             return Comparison(VERSION_WORDS[compare.result], key, b"%d" % compare.version)
     raise InvalidField(f"{field}.target", "one of exists, value, version and lock_token is required")
 

@@ -114,7 +114,7 @@ async def _nodes(sources: ShardSources, hold_plan: Callable[[Layout], None]) -> 
     for source in nodes:
         await source.refresh()
         if source.status.cluster_id not in [shard.cluster_id for shard in layout.plan.shards]:
-            raise MigrationError(f"{source.endpoint}: a node of another cluster answers there now")
+            raise MigrationError(f"{source.endpoint}: the address now belongs to a node of another cluster")
     return nodes
 
 

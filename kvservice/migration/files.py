@@ -118,5 +118,5 @@ def _named_in(manifest: Path) -> list[Path]:
         except (KeyError, ValueError):
             raise MigrationError(f"{manifest}: line {number} is not `file NAME seq NUMBER type b|i|h`") from None
     if len(by_type["b"]) > 1 or not (by_type["b"] or by_type["i"]):
-        raise MigrationError(f"{manifest}: it has to name at least one file, and at most one base file")
+        raise MigrationError(f"{manifest}: it must list at least one file, and at most one base file")
     return by_type["b"] + by_type["i"]

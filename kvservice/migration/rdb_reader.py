@@ -142,7 +142,7 @@ class RdbReader:
         self._server, version = header[1], int(header[2])
         if version > VERSIONS_MAX[self._server]:
             raise MigrationError(
-                f"it has RDB version {version}, which is newer than Redan reads (up to {VERSIONS_MAX[self._server]})"
+                f"it has RDB version {version}, which is newer than Redan supports (up to {VERSIONS_MAX[self._server]})"
             )
         self._version = version
 
@@ -213,7 +213,7 @@ class RdbReader:
             yield Refusal(self._database, key, "a hash in the format of Redis 2.4; save the file with a newer server")
         else:
             raise MigrationError(
-                f"it is damaged or newer than Redan reads: the key {shown(key[:100])} at byte {offset} has the unknown "
+                f"it is damaged or too new: the key {shown(key[:100])} at byte {offset} has the unknown "
                 f"type {written_kind}"
             )
 

@@ -98,7 +98,7 @@ class Replica:
         try:
             start = RDB_START.fullmatch(line := self._link.line())
             if start is None:
-                raise MigrationError(f"it sends no snapshot: {line}")
+                raise MigrationError(f"it did not send a snapshot: {line}")
             reader = RdbReader(buffer, keep)
             yield from self._with_progress(reader, buffer, title, int(start[1]) if start[1] else None)
             buffer.take(fixed(len(start[2] or "")))

@@ -70,7 +70,7 @@ def source_of(url: str, password: str, cacert: Path | None, cert: Path | None, k
 
 def _context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     if (cert is None) != (key is None):
-        raise ValueError("--source-cert and --source-key are given together, or not at all")
+        raise ValueError("--source-cert and --source-key must be given together")
     try:
         context = ssl.create_default_context(cafile=cacert)
     except OSError as error:

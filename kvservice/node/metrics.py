@@ -86,13 +86,13 @@ class NodeMetrics(Collector):
         yield build
         lag = HistogramMetricFamily(
             "redan_event_loop_lag_seconds",
-            "How late timers fire; above 10 ms, a command or a lack of CPU holds the node up.",
+            "How late timers fire; above 10 ms, a slow command or a lack of CPU is delaying the node.",
         )
         lag.add_metric([], cumulated(self._loop_lag.histogram), self._loop_lag.total_seconds)
         yield lag
         latency = HistogramMetricFamily(
             "redan_command_duration_seconds",
-            "Time from the arrival of a command to its answer, with the wait for the log; the sum is an estimate.",
+            "Time from the arrival of a command to its reply, including the wait for the log; the sum is an estimate.",
             labels=["command"],
         )
         for spec, counts in self._node.stats.public_commands():

@@ -152,7 +152,7 @@ def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> 
             else:
                 out.append(b"$%d\r\n%b\r\n" % (len(text), text))
         case _:
-            raise TypeError(f"{type(reply).__name__} is no reply")
+            raise TypeError(f"{type(reply).__name__} is not a reply type")
 
 
 def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[bytes, list[Reply]]:
@@ -252,9 +252,9 @@ def decode_commands(payload: bytes) -> list[list[bytes]]:
         for group in groups_of(payload + b":%d\r\n" % _END_MARK):
             commands += cast("list[list[bytes]]", group)
     except hiredis.ProtocolError as error:
-        raise ValueError(f"stored commands do not parse: {error}") from error
+        raise ValueError(f"stored commands cannot be parsed: {error}") from error
     if not commands or cast("object", commands.pop()) != _END_MARK:
         raise ValueError("stored commands end inside a command")
     if set(map(type, commands)) - {list}:
-        raise ValueError("stored commands hold something else")
+        raise ValueError("stored commands contain invalid data")
     return commands

@@ -44,6 +44,6 @@ class Limits:
     ) -> None:
         """Raises ValueError if ``bulk_bytes_max`` is below ``BULK_BYTES_FLOOR``."""
         if bulk_bytes_max < BULK_BYTES_FLOOR:
-            raise ValueError(f"bulk_bytes_max is {bulk_bytes_max}, the least is {BULK_BYTES_FLOOR}")
+            raise ValueError(f"bulk_bytes_max is {bulk_bytes_max}, the minimum is {BULK_BYTES_FLOOR}")
         self.bulk_bytes_max = bulk_bytes_max
         self.query_buffer_bytes_max = query_buffer_bytes_max

@@ -123,7 +123,7 @@ def decode_replies(encoded: bytes) -> list[Reply]:
             return [OK] * len(packed)
         return [_unpack(value) for value in packed]
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
-        raise RepliesDamaged(f"no replies: {error}") from error
+        raise RepliesDamaged(f"invalid list of replies: {error}") from error
 
 
 def _pack(reply: Reply, frames_left: int) -> Packed:
@@ -158,7 +158,7 @@ def _pack(reply: Reply, frames_left: int) -> Packed:
         case dict():
             return _pack_extension(_MAP, list(chain.from_iterable(reply.items())), frames_left)
         case _:
-            raise TypeError(f"{kind.__name__} is no reply")
+            raise TypeError(f"{kind.__name__} is not a reply type")
 
 
 def _after_nesting(frames_left: int, frames: int) -> int:
@@ -239,7 +239,7 @@ def _extension(code: int, content: memoryview) -> Reply:
 def _unpack_long(encoded: bytes) -> LongReply:
     kind, cursor, *pieces = _decode(encoded)
     if kind not in range(len(KINDS)) or type(cursor) not in _STRINGS or not set(map(type, pieces)) <= {bytes}:
-        raise RepliesDamaged("a long reply is not a kind, a cursor and pieces")
+        raise RepliesDamaged("a long reply must consist of a kind, a cursor and a list of pieces")
     return LongReply(KINDS[kind], map(decode_replies, pieces), cursor)
 
 

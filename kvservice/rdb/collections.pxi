@@ -55,7 +55,7 @@ cdef object _collection(bytes body, const _Limits* limits):
 
 cdef object _finished(object value, Py_ssize_t count, int encoding):
     if not count or len(value) != count:
-        raise ValueError("nothing, or a member twice")
+        raise ValueError("the collection is empty or has a duplicate member")
     if encoding:
         value.encoding = encoding
     return value
@@ -64,7 +64,7 @@ cdef object _finished(object value, Py_ssize_t count, int encoding):
 cdef Py_ssize_t _count(_Reader reader) except -1:
     cdef uint64_t count = reader.length()
     if count > <uint64_t>(reader.end - reader.at):
-        raise ValueError("more elements than bytes")
+        raise ValueError("the element count exceeds the remaining bytes")
     return <Py_ssize_t>count
 
 
@@ -81,7 +81,7 @@ cdef list _strings(_Reader reader, Py_ssize_t count, Py_ssize_t* longest):
 cdef object _packed_hash(list texts, const _Limits* limits):
     cdef Py_ssize_t count = len(texts) // 2
     if len(texts) % 2:
-        raise ValueError("a field without a value")
+        raise ValueError("a hash field has no value")
     value = Hash()
     value.put_all(texts, 0)
     return _finished(value, count, LARGE if count > limits.hash_entries else SMALL)
@@ -112,13 +112,13 @@ cdef list _texts_of_intset(bytes packed):
         memcpy(&width, source, 4)
         memcpy(&count, source + 4, 4)
     if width not in (2, 4, 8) or <uint64_t>len(packed) != INTSET_HEADER_BYTES + <uint64_t>width * count:
-        raise ValueError("no intset")
+        raise ValueError("invalid intset header")
     source += INTSET_HEADER_BYTES
     for _ in range(count):
         number = -1 if source[width - 1] & 0x80 else 0
         memcpy(&number, source, width)
         if texts and number <= before:
-            raise ValueError("numbers out of order")
+            raise ValueError("the elements of an intset are not in ascending order")
         texts.append(_shown(number))
         before = number
         source += width
@@ -165,7 +165,7 @@ cdef object _packed_sorted_set(list texts, const _Limits* limits):
     cdef Py_ssize_t count = len(texts) // 2, at
     cdef list scores = [_score_of(texts[2 * at + 1]) for at in range(count)]
     if len(texts) % 2:
-        raise ValueError("a member without a score")
+        raise ValueError("a sorted set member has no score")
     for score in scores:
         if score is None:
             return None
@@ -187,7 +187,7 @@ cdef object _sorted_set(_Reader reader, const _Limits* limits):
         longest = max(longest, PyBytes_GET_SIZE(member))
         memcpy(&score, reader.take(SCORE_BYTES), SCORE_BYTES)
         if score != score:
-            raise ValueError("not a number")
+            raise ValueError("the score is NaN")
         if score == 0 and signbit(score) and count <= limits.zset_entries:
             return None
         put(member, score)
@@ -204,7 +204,7 @@ cdef object _quicklist(_Reader reader, const _Limits* limits):
             pause()
         container = reader.length()
         if container not in (PLAIN_NODE, PACKED_NODE):
-            raise ValueError("no node")
+            raise ValueError("invalid quicklist node type")
         texts = [reader.string()] if container == PLAIN_NODE else reader.listpack()
         value.extend(texts)
         count += len(texts)

@@ -160,7 +160,7 @@ cdef class _Reader:
     cdef inline const uint8_t* take(self, uint64_t size) except NULL:
         """Return a pointer to the next ``size`` bytes, and advance past them."""
         if size > <uint64_t>(self.end - self.at):
-            raise ValueError("it ends too early")
+            raise ValueError("unexpected end of RDB data")
         self.at += <Py_ssize_t>size
         return self.start + self.at - size
 
@@ -174,7 +174,7 @@ cdef class _Reader:
         if first < 0x80:
             return <uint64_t>(first & 0x3F) << 8 | self.take(1)[0]
         if first > 0x81:
-            raise ValueError("no length")
+            raise ValueError("invalid length encoding")
         width = 8 if first & 1 else 4
         more = self.take(width)
         for i in range(width):
@@ -186,7 +186,7 @@ cdef class _Reader:
         cdef uint64_t size, packed_size
         cdef uint8_t first
         if self.at >= self.end:
-            raise ValueError("it ends too early")
+            raise ValueError("unexpected end of RDB data")
         first = self.start[self.at]
         if first < 0xC0:
             size = self.length()
@@ -206,7 +206,7 @@ cdef class _Reader:
             size = self.length()
             source = self.take(packed_size)
             return expanded(PyBytes_FromStringAndSize(<const char*>source, <Py_ssize_t>packed_size), size)
-        raise ValueError("no string")
+        raise ValueError("invalid string encoding")
 
     cdef list listpack(self):
         """Return the elements of a string that is a listpack."""
@@ -249,7 +249,7 @@ def scored_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[t
         text = reader.string()
         memcpy(&score, reader.take(SCORE_BYTES), SCORE_BYTES)
         if score != score:
-            raise ValueError("not a number")
+            raise ValueError("the score is NaN")
         pairs.append((text, score))
     return pairs, reader.at
 
@@ -304,7 +304,7 @@ cdef int _skip_key(_Reader reader, _Key* key) except -1:
         key.string_bytes = _skip_string(reader)
         return 0
     if rdb_type not in (1, 2, 4, 5, 14, 18):
-        raise ValueError("no usual key")
+        raise ValueError("the fast path does not support this record")
     count = reader.length()
     while count:
         count -= 1
@@ -485,16 +485,16 @@ cdef list _texts_of_listpack(_Reader reader):
     reader.at = HEADER_BYTES
     reader.end -= 1
     if size != <uint64_t>reader.end + 1 or reader.start[reader.end] != END:
-        raise ValueError("no listpack")
+        raise ValueError("invalid listpack size or terminator")
     while reader.at < reader.end:
         start = reader.at
         texts.append(_element(reader))
         width = _backlen_width(reader.at - start)
         _write_backlen(backlen, reader.at - start, width)
         if memcmp(reader.take(width), backlen, width):
-            raise ValueError("another size behind an element")
+            raise ValueError("the length after a listpack element does not match its size")
     if count != len(texts) and count != 0xFFFF:
-        raise ValueError("another number of elements")
+        raise ValueError("the listpack's element count does not match its header")
     return texts
 
 
@@ -523,7 +523,7 @@ cdef bytes _element(_Reader reader):
         memcpy(&number, source, width)
         return _shown(number)
     else:
-        raise ValueError("no element")
+        raise ValueError("invalid listpack element encoding")
     source = reader.take(size)
     return PyBytes_FromStringAndSize(<const char*>source, <Py_ssize_t>size)
 

@@ -43,16 +43,16 @@ def decompress_in_python(packed: bytes, size: int) -> bytes:
             start = length - ((first & DISTANCE_HIGH) << 8) - packed[at + 1] - 1
             at += 2
             if start < 0:
-                raise ValueError("a copy from before the text")
+                raise ValueError("an LZF back reference is out of bounds")
             piece = text[start : start + count]
             if len(piece) < count:
                 piece = (piece * (count // len(piece) + 1))[:count]
             text += piece
             length += count
     except IndexError:
-        raise ValueError("half a token") from None
+        raise ValueError("an LZF back reference is truncated") from None
     if not at == end or not length == len(text) == size:
-        raise ValueError("a text of another size")
+        raise ValueError("the decompressed size differs from the declared size")
     return bytes(text)
 
 
@@ -76,5 +76,5 @@ compress: Final[Callable[[bytes], bytes | None]] = _compiled.compress if _compil
 def expanded(packed: bytes, size: int) -> bytes:
     """Decompress to exactly ``size`` bytes. Raise ValueError if the input is invalid."""
     if not 0 < size <= min(STRING_BYTES_MAX, len(packed) * RATIO_MAX):
-        raise ValueError("it cannot stand for a text of this size")
+        raise ValueError("the declared size is impossible for this compressed size")
     return decompress(packed, size)

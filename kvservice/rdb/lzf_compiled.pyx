@@ -34,7 +34,7 @@ def decompress(bytes packed, Py_ssize_t size) -> bytes:
         count = source[at] + 1
         if count <= LITERALS_MAX:
             if at + 1 + count > end or length + count > size:
-                raise ValueError("literals go past the end")
+                raise ValueError("an LZF literal run is out of bounds")
             memcpy(target + length, source + at + 1, count)
             at += 1 + count
             length += count
@@ -46,17 +46,17 @@ def decompress(bytes packed, Py_ssize_t size) -> bytes:
             if at < end:
                 count += source[at]
         if at + 1 >= end:
-            raise ValueError("half a token")
+            raise ValueError("an LZF back reference is truncated")
         start -= source[at + 1]
         at += 2
         if start < 0 or length + count > size:
-            raise ValueError("a copy from before the text or past its end")
+            raise ValueError("an LZF back reference is out of bounds")
         # Byte by byte, because a back reference may overlap its own output.
         for step in range(count):
             target[length + step] = target[start + step]
         length += count
     if length != size:
-        raise ValueError("a text of another size")
+        raise ValueError("the decompressed size differs from the declared size")
     return text
 
 

@@ -514,7 +514,7 @@ class Config(BaseModel):
             if 0 < (length := len(getattr(self, name))) < SECRET_CHARACTERS_MIN:
                 raise ValueError(f"{name} has {length} characters, but needs at least {SECRET_CHARACTERS_MIN}")
         if len({self.peer_tls_cert is None, self.peer_tls_key is None, self.peer_tls_ca is None}) > 1:
-            raise ValueError("peer_tls_cert, peer_tls_key and peer_tls_ca are set together, or none of them")
+            raise ValueError("peer_tls_cert, peer_tls_key and peer_tls_ca must be set together")
 
     def _check_rotation(self) -> None:
         for name in self.rotating:
@@ -523,14 +523,14 @@ class Config(BaseModel):
 
     def _check_client_tls(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
-            raise ValueError("tls_cert and tls_key are set together, or none of them")
+            raise ValueError("tls_cert and tls_key must be set together")
         if (self.resp_tls_addr or self.grpc_tls_addr or self.admin_tls_addr) and self.tls_cert is None:
             raise ValueError("resp_tls_addr, grpc_tls_addr and admin_tls_addr need tls_cert and tls_key")
         if self.cluster_tls_addr and self.tls_cert is None:
             raise ValueError("cluster_tls_addr needs tls_cert and tls_key")
         if self.tls_cert is not None and self.tls_auth_clients == "yes" and self.tls_ca is None:
             raise ValueError(
-                "tls_auth_clients is yes, so clients have to show a certificate: set tls_ca to their CA certificates, "
+                "tls_auth_clients is yes, so clients must present a certificate: set tls_ca to their CA certificates, "
                 "or set tls_auth_clients to no"
             )
 

@@ -103,7 +103,7 @@ def parse_switch(value: object) -> bool:
         return True
     if word in _FALSE:
         return False
-    raise ValueError("neither yes nor no")
+    raise ValueError("must be yes or no")
 
 
 def parse_switch_or_never(value: object) -> bool | Literal["never"]:
@@ -113,7 +113,7 @@ def parse_switch_or_never(value: object) -> bool | Literal["never"]:
     try:
         return parse_switch(value)
     except ValueError:
-        raise ValueError("neither yes, no nor never") from None
+        raise ValueError("must be yes, no or never") from None
 
 
 def format_switch(on: bool) -> str:

@@ -58,7 +58,7 @@ class Calls:
         number, encoded = _decode_answer(payload)
         replies, waiting = decode_replies(encoded), self._waiting.get(link, {})
         if number not in waiting or waiting[number][0] != len(replies):
-            raise ValueError(f"{len(replies)} replies do not answer call {number}")
+            raise ValueError(f"{len(replies)} replies do not match call {number}")
         waiting.pop(number)[1](replies)
 
     def _closed(self, link: Link) -> None:

@@ -268,7 +268,7 @@ class Relay:
         replies, sent = decode_replies(encoded), self._sent.get(link, {})
         if number in sent:
             if len(replies) != len(sent[number].commands):
-                raise ValueError(f"{len(replies)} replies do not answer request {number}")
+                raise ValueError(f"{len(replies)} replies do not match request {number}")
             sent.pop(number).answered(replies)
 
     def _offer_received(self, link: Link, payload: bytes) -> None:

@@ -178,7 +178,7 @@ class Relayed:
     def _request_received(self, link: Link, payload: bytes) -> None:
         request = messages.decode_request(payload)
         if not request.commands or not all(request.commands) or len(request.slots) != len(request.commands):
-            raise ValueError("a request has no commands, or not one slot for each")
+            raise ValueError("a request must have commands, and one slot for each of them")
         caller = self._callers.get(link)
         if caller is None:
             caller = self._callers[link] = _Caller()

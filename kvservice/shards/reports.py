@@ -104,7 +104,7 @@ class Reports:
     def _reported(self, link: Link, payload: bytes) -> None:
         report, is_serving = _decode_report(payload)
         if link.is_inbound or (report.number, report.cluster_id) != (link.shard, link.cluster_id):
-            raise ValueError("the report is not that of the dialed shard")
+            raise ValueError("the report does not come from the shard that this node connected to")
         link.useless_ticks = None if is_serving and report.leader else link.useless_ticks or 0
         self._map.reported(report)
 

@@ -172,4 +172,4 @@ def _drop_message(_kind: bytes, _channel: bytes, _message: bytes) -> None:
 
 
 def _no_machine(*_arguments: object) -> NoReturn:
-    raise AssertionError("a context without a machine runs no commands inside others")
+    raise AssertionError("nested commands need a context with a state machine")

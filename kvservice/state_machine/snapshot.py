@@ -304,7 +304,7 @@ class SnapshotLoader:
             raise SnapshotDataDamaged("the last chunk is missing")
         found = sum(db.key_count for db in self._databases)
         if found != item_count:
-            raise SnapshotDataDamaged(f"{found} keys are there, the footer says {item_count}")
+            raise SnapshotDataDamaged(f"{found} keys were found, but the footer says {item_count}")
         if digest != self._digest.to_bytes(8, "big"):
             raise SnapshotDataDamaged("the digest of the content does not match")
 

@@ -237,5 +237,5 @@ class Call(CallSide):
         message = await self._next_message()
         await self._raise_for_status()
         if not isinstance(message, bytes):
-            raise OSError("the call has ended without a response")
+            raise OSError("the call ended without a response")
         return message

@@ -141,7 +141,7 @@ class Entries(NamedTuple):
     refused: list[int]
 
     def fault_of(self, value: bytes, known: int) -> str:
-        """Describe what is wrong with a value read after ``known`` numbers were acknowledged; empty if nothing is."""
+        """Check a value read after the first ``known`` appends were acknowledged; return the error or ``""``."""
         numbers = [int(part) for part in value.split(b",")[:-1]]
         seen = set(numbers)
         if len(seen) != len(numbers):

@@ -245,7 +245,7 @@ class FakeService:
         session.tracking = mode
 
     def end_feeds(self, session: Session) -> None:
-        """Do nothing."""
+        """Ignore the call, because this fake has no subscribers or monitors."""
 
     def digest(self, pending: Pending) -> None:
         """Scan all keys immediately."""

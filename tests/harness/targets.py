@@ -1,8 +1,8 @@
 """A pytest plugin that sorts the tests into `make test`, the jobs of CI and `make nightly`, and times each file.
 
-Guarantees: each test is in exactly one ``--part``. A test with the marker ``nightly`` is in ``nightly``, and one
-without a marker of ``BEYOND_MAKE_TEST`` in ``basic``. The others are in ``deployment``, ``clients`` or ``server``, by
-their path. With TEST_NO_SKIPS=1, a test that would be skipped fails.
+Guarantees: each test is in exactly one ``--part``. Tests marked ``nightly`` belong to ``nightly``. Tests that have none
+of the markers listed in ``BEYOND_MAKE_TEST`` belong to ``basic``. The rest go to ``deployment``, ``clients`` or
+``server`` by their path. With TEST_NO_SKIPS=1, a test that would be skipped fails.
 Leaves to the caller: marking single tests. Whole folders and files get their markers here.
 """
 

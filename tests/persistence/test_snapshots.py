@@ -203,7 +203,7 @@ def test_a_snapshot_cut_at_every_byte_or_with_bytes_behind_it_is_damage() -> Non
     for size in range(len(content)):
         with pytest.raises(Damaged):
             load(FaultyDisk({path: content[:size]}), path)
-    with pytest.raises(Damaged, match="bytes follow the footer"):
+    with pytest.raises(Damaged, match="is followed by more bytes"):
         load(FaultyDisk({path: content + b"\0"}), path)
 
 

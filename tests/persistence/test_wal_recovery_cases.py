@@ -180,7 +180,7 @@ def test_case_f_a_prepared_segment_that_does_not_continue_the_log_is_damage() ->
     disk = switch_cut_at("rename")
     header = encode_header(SALT, 2, 2, 64 * 1024, 0xBAD, [])
     disk.put(prepared_path(DIRECTORY, 2), header.ljust(64 * 1024, b"\0"))
-    refuse(disk, "stale or swapped")
+    refuse(disk, "outdated or was replaced")
 
 
 def test_case_g_a_last_segment_that_someone_removed_is_damage() -> None:
@@ -291,7 +291,7 @@ def unseal(disk: FaultyDisk) -> None:
         ("J", duplicate, "occurs twice"),
         ("I", swap, "the name does not"),
         ("K", unseal, "a later segment exists"),
-        ("L", stale, "stale or swapped"),
+        ("L", stale, "outdated or was replaced"),
     ],
 )
 def test_cases_j_to_l_segments_that_do_not_form_one_log_are_damage(

@@ -234,7 +234,7 @@ def test_what_one_side_says_is_no_proof_of_the_other() -> None:
 
 @pytest.mark.parametrize("nonce", [b"", b"0" * (NONCE_BYTES - 1), b"0" * (NONCE_BYTES + 1)])
 def test_a_number_of_the_wrong_length_is_refused(nonce: bytes) -> None:
-    with pytest.raises(Unproven, match=f"has {len(nonce)} bytes, and 32 are wanted"):
+    with pytest.raises(Unproven, match=f"has {len(nonce)} bytes, and 32 are required"):
         ClusterSecret(SECRET).challenge("n2", nonce)
 
 
@@ -294,5 +294,5 @@ async def test_bytes_that_are_no_question_are_refused(tmp_path: Path) -> None:
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(CHALLENGE)
         with pytest.raises(grpc.aio.AioRpcError, match=r"not a redan\.raft\.v1\.ChallengeRequest"):
             await ask(b"\xff")
-        with pytest.raises(grpc.aio.AioRpcError, match="0 bytes, and 32 are wanted"):
+        with pytest.raises(grpc.aio.AioRpcError, match="0 bytes, and 32 are required"):
             await ask(raft_pb2.ChallengeRequest(name="n2").SerializeToString())

@@ -188,9 +188,9 @@ async def spoken_to(node: PeerNode, *requests: bytes) -> tuple[grpc.StatusCode, 
 @pytest.mark.parametrize(
     ("requests", "code", "says"),
     [
-        ([b"\xff\xff\xff"], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
-        ([b""], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
-        ([b"GET / HTTP/1.1\r\n\r\n"], grpc.StatusCode.FAILED_PRECONDITION, "has to be a greeting"),
+        ([b"\xff\xff\xff"], grpc.StatusCode.FAILED_PRECONDITION, "must be a greeting"),
+        ([b""], grpc.StatusCode.FAILED_PRECONDITION, "must be a greeting"),
+        ([b"GET / HTTP/1.1\r\n\r\n"], grpc.StatusCode.FAILED_PRECONDITION, "must be a greeting"),
         ([hello(sender="n2")], grpc.StatusCode.FAILED_PRECONDITION, "needs a unique name"),
         ([hello(), b"\xff\xff\xff"], grpc.StatusCode.INVALID_ARGUMENT, "n9 sent no message"),
         ([hello(), hello()], grpc.StatusCode.INVALID_ARGUMENT, "only the first request"),

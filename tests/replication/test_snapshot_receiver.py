@@ -80,7 +80,7 @@ class Received:
 @pytest.mark.parametrize(
     ("request_of", "says"),
     [
-        (lambda content: chunk(content, 1000), "a chunk at offset 1000 came, and 0 bytes are here"),
+        (lambda content: chunk(content, 1000), "a chunk at offset 1000 arrived, but 0 bytes have been received"),
         (lambda content: chunk(content, 0).replace(content[:100], bytes(100)), "checksum of the chunk at offset 0"),
         (lambda content: chunk(content, len(content)), "a chunk at offset"),
         (lambda content: chunk(content + bytes(9), 0, len(content) + 9), "does not fit"),

@@ -208,7 +208,7 @@ def test_an_entry_that_is_gone_is_damage_and_not_skipped() -> None:
     disk = gap_after_2()
     storage = opened(disk)
     storage.recover(4, 1)
-    with pytest.raises(Damaged, match="the entry 2 is not there"):
+    with pytest.raises(Damaged, match=r"the entry 2 is (not in the log|missing)"):
         list(storage.entries(2, 6))
 
 

@@ -143,7 +143,7 @@ def changed(raw: bytes, change: str) -> bytes:
         ("m.append_entries.entries[0].term = 4", "entry 10 of term 4 follows term 3 in term 3"),
         ("m.append_entries.entries[1].term = 2", "entry 11 of term 2 follows term 3"),
         ("m.append_entries.entries[0].payload_bytes = 99", "ends 88 bytes after the end of the payloads"),
-        ("m.append_entries.entries[1].payload_bytes = 1", "5 bytes of payload belong to no entry"),
+        ("m.append_entries.entries[1].payload_bytes = 1", "5 bytes of payload do not belong to any entry"),
         ("r.payloads = b''", "ends 5 bytes after the end of the payloads"),
         ("m.append_entries.previous_index = 2**64 - 1", "is beyond"),
         ("m.append_entries.previous_index = 2**63 - 2", "is beyond"),

@@ -174,7 +174,7 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
             if "NOPERM" not in by_grpc or (by_http.status_code, by_http.json()["error"]["code"]) != (403, "NOPERM"):
                 others[spec.name] = by_grpc, by_http.text
     # SUBSCRIBE, SELECT and their like are refused to every user here.
-    assert {name: texts for name, texts in others.items() if not all(" a connection" in text for text in texts)} == {}
+    assert {name: texts for name, texts in others.items() if not all(" connection" in text for text in texts)} == {}
     assert not any(TABLE.named(name.encode()).is_write for name in others)
 
 

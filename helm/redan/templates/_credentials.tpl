@@ -67,7 +67,7 @@ before an upgrade gets them too, to try them on the running nodes. The password 
 {{- end }}
 {{- end -}}
 
-{{- /* Takes (list CONTEXT MAY-BE-MISSING). */ -}}
+{{- /* Renders the volumes with credentials. Takes (list CONTEXT MAY-BE-MISSING), which makes their Secrets optional. */ -}}
 {{- define "redan.credentialVolumes" -}}
 {{- $mayBeMissing := index . 1 -}}
 {{- range include "redan.credentials" (index . 0) | fromYamlArray }}

@@ -53,7 +53,7 @@ overwrite false. */ -}}
 {{ include "redan.peers" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{- /* Takes (list CONTEXT COMPONENT); a selector never changes during the life of a release. */ -}}
+{{- /* Renders selector labels, which must never change in an upgrade. Takes (list CONTEXT COMPONENT). */ -}}
 {{- define "redan.selector" -}}
 {{- $context := index . 0 -}}
 app.kubernetes.io/name: {{ default $context.Chart.Name $context.Values.nameOverride | trunc 63 | trimSuffix "-" }}

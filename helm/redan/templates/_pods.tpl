@@ -58,14 +58,16 @@ particular to this pod. Returns both, completed. Containers get the image and th
 {{- end -}}
 {{- end -}}
 
-{{- /* Takes (list MAP CHANGES). Unlike with `merge`, false and empty values count, and nested maps are replaced whole. */ -}}
+{{- /* Takes (list MAP CHANGES) and renders MAP with the changes applied. Unlike with `merge`, false and empty values
+count, and nested maps are replaced whole. */ -}}
 {{- define "redan.override" -}}
 {{- $result := deepCopy (index . 0) -}}
 {{- range $name, $value := index . 1 }}{{ $_ := set $result $name $value }}{{ end -}}
 {{- toYaml $result -}}
 {{- end -}}
 
-{{- /* Takes (list MAP FIELD KEY ITEMS) and appends the items to the list MAP.FIELD, in which KEY is unique. */ -}}
+{{- /* Takes (list MAP FIELD KEY ITEMS) and appends the items to the list MAP.FIELD. Fails if two items have
+the same value in the field KEY. */ -}}
 {{- define "redan.append" -}}
 {{- $field := index . 1 -}}
 {{- $key := index . 2 -}}

@@ -71,7 +71,7 @@ spec:
     {{- include "redan.pod" (list . "task" (include "redan.secretsPod" (list . $name))) | nindent 4 }}
 {{- end }}
 
-{{- /* Takes (list CONTEXT SERVICE-ACCOUNT). */}}
+{{- /* Renders the pod of the job that creates the secrets. Takes (list CONTEXT SERVICE-ACCOUNT). */}}
 {{- define "redan.secretsPod" }}
 {{- $name := index . 1 }}
 {{- with index . 0 }}

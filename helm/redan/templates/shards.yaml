@@ -27,7 +27,7 @@ metadata:
   {{- include "redan.hookMetadata" (list . "rebalance" "post-install,post-upgrade,post-rollback") | nindent 2 }}
 {{- end }}
 
-{{- /* Takes (list CONTEXT STEP). */}}
+{{- /* Renders the pod that runs one step of adding shards. Takes (list CONTEXT STEP). */}}
 {{- define "redan.shardsPod" }}
 {{- $step := index . 1 }}
 {{- with index . 0 }}

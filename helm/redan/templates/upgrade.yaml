@@ -90,7 +90,7 @@ spec:
         {{- include "redan.shortResources" . | nindent 8 }}
 {{- end }}
 
-{{- /* Takes (list CONTEXT NAME EVENTS). */}}
+{{- /* Renders the metadata of a Helm hook. Takes (list CONTEXT NAME EVENTS). */}}
 {{- define "redan.hookMetadata" -}}
 name: {{ include "redan.fullname" (index . 0) }}-{{ index . 1 }}
 namespace: {{ (index . 0).Release.Namespace }}

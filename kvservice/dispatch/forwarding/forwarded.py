@@ -131,7 +131,7 @@ class RemoteSession(CollectingSession[int]):
         except ValueError as error:
             raise CallDamaged(str(error)) from error
         if not commands:
-            raise CallDamaged("a call without commands")
+            raise CallDamaged("the forwarded call has no commands")
         # These are the same for all pending calls, because a client is held before it can change them.
         self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)

@@ -127,7 +127,7 @@ def checked(call: Call, args: Args) -> Args:
     name = args[0].upper()
     if name in call.replica.table.connection_names:
         hint = {b"SELECT": "; set the field db", b"MULTI": "; use /v1/transaction"}.get(name, "")
-        raise RequestError(f"'{name.decode()}' needs a connection of the Redis protocol{hint}")
+        raise RequestError(f"'{name.decode()}' needs a Redis connection{hint}")
     if (error := refusal(args, call.config, call.replica.table)) is not None:
         raise error
     call.require(*args)
@@ -150,7 +150,7 @@ def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
     entries = ((b"HGET", condition.field), (b"LINDEX", condition.index), (b"ZSCORE", condition.member))
     reads = [[name, key, from_json(entry)] for name, entry in entries if entry is not UNSET]
     if len(reads) > 1 or (reads and condition.digest is UNSET):
-        raise InvalidField(field, "may have one of field, index and member, together with digest")
+        raise InvalidField(field, "may have at most one of field, index and member, and only with digest")
     if condition.digest is not UNSET:
         return has_digest(reads[0] if reads else [b"GET", key], condition.digest)
     if condition.version is not UNSET:

@@ -105,7 +105,7 @@ def masters(call: ServerCall, _args: Args) -> Reply | Pending:
 
 @command("sentinel|replicas master-name", _FLAGS, since="5.0.0", complexity=_OF_MEMBERS)
 def replicas(call: ServerCall, args: Args) -> Reply | Pending:
-    """Describes the members other than the leader."""
+    """Describes the followers."""
     _check_name(call.node, args)
     if call.session.is_sentinel:
         return []
@@ -114,13 +114,13 @@ def replicas(call: ServerCall, args: Args) -> Reply | Pending:
 
 command.add(
     replicas, "sentinel|slaves master-name", _FLAGS, since="2.8.0", complexity=_OF_MEMBERS,
-    summary="Describes the members other than the leader.",
+    summary="Describes the followers.",
 )  # fmt: skip
 
 
 @command("sentinel|sentinels master-name", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)
 def sentinels(call: ServerCall, args: Args) -> Reply | Pending:
-    """Describes the members other than this node."""
+    """Describes the other cluster members."""
     _check_name(call.node, args)
     if call.session.is_sentinel:
         return []

@@ -135,4 +135,4 @@ def monitor(call: ServerCall, args: Args) -> Reply:
 def _check_feeds(call: ServerCall, args: Args) -> None:
     if not call.session.may_subscribe:
         name = args[0].decode("utf-8", "surrogateescape").lower()
-        raise RequestError(f"'{name}' needs a connection on which messages can come at any time: use RESP")
+        raise RequestError(f"'{name}' needs a Redis connection, because its messages can arrive at any time")

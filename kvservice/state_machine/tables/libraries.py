@@ -123,7 +123,7 @@ class Libraries:
     def load(self, record: Record) -> None:
         """Add a library of a snapshot."""
         if not isinstance(record, (list, tuple)) or len(record) % 3 != 2 or set(map(type, record)) != {bytes}:
-            raise ValueError("a library is a source, a name, and three texts for each function")
+            raise ValueError("a library record must have a source, a name, and three strings for each function")
         self.keep(record)
 
     def take(self, other: Libraries) -> None:

@@ -222,7 +222,7 @@ class WatchTable:
                     self._names.setdefault(key, {})[index, name] = None
                     self.bytes_used += KEY_BYTES + len(key)
                 case _:
-                    raise ValueError("no watched key")
+                    raise ValueError("invalid watched key record")
 
     def take(self, other: WatchTable) -> None:
         """Replace the content with that of another table."""

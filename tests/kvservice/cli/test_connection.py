@@ -143,7 +143,7 @@ def test_grpc_prints_nothing_of_its_own_about_a_failed_handshake(
         ("--cacert .", ". cannot be read: Is a directory"),
         ("--cacert good.key", "good.key holds no certificate"),
         ("--cacert damaged.pem", "damaged.pem holds a damaged certificate"),
-        ("--cert good.crt", "--cert and --key are given together"),
+        ("--cert good.crt", "--cert and --key must be given together"),
         ("--cert good.crt --key good.crt", "good.crt holds no private key"),
         ("--cert good.crt --key foreign.key", "are not a certificate and its key"),
         ("--cert good.crt --key locked.key", "locked.key is encrypted"),

@@ -66,7 +66,7 @@ async def test_what_the_cluster_refuses_is_said_in_one_line(capsys: pytest.Captu
             (("remove", "n9"), "'n9' is not a member; members are n1"),
             (("remove", "n1"), "n1: the last voter"),
             (("promote", "n9"), "'n9' is not a member"),
-            (("transfer",), "there is no other voter that answers"),
+            (("transfer",), "no other voter is reachable"),
         ):
             assert await ctl(*arguments, *endpoint) == 1
             (line,) = capsys.readouterr().err.splitlines()

@@ -131,7 +131,7 @@ def test_marks_and_line_ends_of_other_systems_make_no_difference(line_end: str) 
         (f"{TLS}port 0", "cannot be closed"),
         (f"{TLS}tls-protocols TLSv1.3", "both served"),
         (f"{TLS}tls-key-file-pass hunter2", "without a passphrase"),
-        ("bind ::*", "every IPv4 address too"),
+        ("bind ::*", "includes all IPv4 addresses"),
         ("port many", "takes a number"),
         ("maxmemory 1.5gb", "redis.conf:1: maxmemory: '1.5gb' is refused"),
         ("include secrets.conf", "secrets.conf: cannot be read"),

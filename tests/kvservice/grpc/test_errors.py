@@ -185,7 +185,7 @@ async def test_commands_about_a_connection_are_refused(node: Node, command: byte
     _, client = node
     failure = await failure_of(client.execute(*command.split()))
     assert failure.code.name == "INVALID_ARGUMENT"
-    assert "is about a connection" in failure.message
+    assert "needs a Redis connection" in failure.message
 
 
 async def test_a_loading_node_says_that_nothing_was_done(node: Node) -> None:

@@ -50,7 +50,7 @@ async def test_a_field_is_set_only_if_it_is_absent(client: Client) -> None:
     assert await set_fields(client, b"h", {b"a": b"2"}, if_absent=True) == 0
     assert await all_fields(client, b"h") == {b"a": b"1"}
     failure = await failure_of(set_fields(client, b"h", {b"a": b"1", b"b": b"1"}, if_absent=True))
-    assert failure.fields == {"if_absent": "goes with one entry only"}
+    assert failure.fields == {"if_absent": "requires exactly one entry"}
 
 
 async def test_an_integer_in_a_field_is_incremented_once_for_a_request_id(client: Client) -> None:

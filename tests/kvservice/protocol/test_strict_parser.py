@@ -216,5 +216,5 @@ def test_the_length_under_way_says_what_is_missing() -> None:
 
 
 def test_an_argument_may_not_be_bounded_below_what_short_commands_need() -> None:
-    with pytest.raises(ValueError, match="the least is 1024"):
+    with pytest.raises(ValueError, match="the minimum is 1024"):
         Limits(bulk_bytes_max=1023)

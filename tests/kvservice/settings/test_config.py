@@ -279,7 +279,7 @@ def test_the_members_of_a_new_cluster_are_those_named_or_this_node_alone() -> No
     [
         ({"join": "a:1", "initial_cluster": "n1=a:1,n2=b:2"}, "join and initial_cluster"),
         ({"election_timeout_ms": "150"}, "election_timeout_ms (150) is less than twice heartbeat_interval_ms (100)"),
-        ({"peer_tls_cert": "node.pem"}, "are set together, or none of them"),
+        ({"peer_tls_cert": "node.pem"}, "must be set together"),
     ],
 )
 def test_settings_of_a_cluster_that_cannot_hold_together_are_refused(flags: dict[str, str], text: str) -> None:

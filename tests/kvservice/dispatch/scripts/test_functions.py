@@ -87,7 +87,7 @@ def test_every_node_and_every_snapshot_has_the_libraries(bench: Bench) -> None:
 
 def test_a_record_that_is_no_library_is_refused() -> None:
     for record in ([b"source"], "ab", [b"source", b"name", b"f", None, b""]):
-        with pytest.raises(ValueError, match="a library is"):
+        with pytest.raises(ValueError, match="a library record must have"):
             Libraries().load(record)
 
 
