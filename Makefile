@@ -268,7 +268,7 @@ image: debian-deployment ## Build the image with buildah, and a parser for compo
 	@.ci/release/build_image
 
 .PHONY: test-image
-test-image: install chart-tools image ## Run the image with runc as Docker, the chart and compose.yaml start it; needs root
+test-image: install chart-tools image ## Test the image under runc with Docker, chart and Compose settings; needs root
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: test-platforms

@@ -16,7 +16,7 @@ Leaves to the caller: exit codes, log lines and choosing an intact copy.
 import os
 
 REMEDY_DAMAGED = (
-    "a node with peers fetches from them what it lost; one that is alone needs a sound snapshot or a backup "
+    "a node repairs itself from its peers or from an older snapshot; if it exits instead, restore a backup "
     "(docs/trouble.md); `redan verify DIR` shows the extent"
 )
 

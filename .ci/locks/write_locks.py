@@ -20,7 +20,7 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parents[2]
 LOCKS = {
     "chart": (".ci/locks/chart-tools/requirements.lock", "Tools for the chart"),
-    "user": (".ci/locks/user-tools/requirements.lock", "Packages of users"),
+    "user": (".ci/locks/user-tools/requirements.lock", "Third-party packages for the tests"),
     "arq": (".ci/locks/user-tools/arq.lock", "arq and what it needs"),
     "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),

@@ -78,7 +78,7 @@ def _segment_finding(segment: SegmentFinding) -> Finding:
     if segment.last_index:
         detail += f", entries {segment.first_index} to {segment.last_index}"
     if segment.state == "torn":
-        detail += "; the last write was cut off and not acknowledged, the next start removes it"
+        detail += "; the last write is incomplete, as after a crash; the next start removes it"
     if segment.damage is not None:
         detail += f"; {segment.damage}"
     return Finding(f"wal/{segment.file.name}", segment.state, detail)

@@ -180,7 +180,7 @@ cdef class Front:
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         self._chunk = <char*>malloc(2 * READ_BYTES)
         if self._epoll < 0 or self._chunk == NULL:
-            raise OSError(errno, "the front cannot be made")
+            raise OSError(errno, "cannot set up polling for Redis connections")
 
     def __dealloc__(self):
         if self._epoll >= 0:

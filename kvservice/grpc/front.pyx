@@ -356,7 +356,7 @@ cdef class Front:
         self.hold = self.on_stalled = self.flush_soon = lambda *_arguments: None
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         if self._epoll < 0:
-            raise OSError(errno, "the front cannot be made")
+            raise OSError(errno, "cannot set up polling for gRPC connections")
 
     def __dealloc__(self):
         if self._epoll >= 0:

@@ -112,7 +112,7 @@ class Event(StrEnum):
     )
     LOG_TAIL_CUT = (
         "log_tail_cut",
-        "The last write before a crash was incomplete. It was never acknowledged, and was discarded.",
+        "An incomplete last write was discarded. Unless the disk damaged it, it was never acknowledged.",
     )
     LOG_SEALED = "log_sealed", "The log was closed cleanly; the next start replays nothing."
     DISK_FAILED = "disk_failed", "A write or sync failed. The node exits with code 3."

@@ -172,4 +172,4 @@ def _drop_message(_kind: bytes, _channel: bytes, _message: bytes) -> None:
 
 
 def _no_machine(*_arguments: object) -> NoReturn:
-    raise AssertionError("nested commands need a context with a state machine")
+    raise AssertionError("a command cannot run another one without a state machine")

@@ -135,7 +135,7 @@ class ProxiedCluster(ClusterProcesses):
                 ignore_packets(listener)
             else:
                 listener.close()
-            # After a spontaneous election, a reply may have been lost on another node.
+            # Also close connections that drop replies: after an unplanned election they may be on another node.
             for connection in [one for one in self._connections if one.node is node or one.loses_replies]:
                 if silently:
                     ignore_packets(connection.client)

@@ -164,7 +164,7 @@ class Switchboard:
     def _hand_over(self, to: Member, messages: list[Message]) -> None:
         name, settings = self._member.name, self._member.node.raft.settings
         if isinstance(to.node, LeasedNode):
-            # On a real connection, the handshake announces for how long the sender honours leases.
+            # On a real connection, the handshake says how long the sender withholds votes for a leader's read lease.
             to.node.promised(name, settings.election_ticks_min * TICK_MS if settings.read_lease else 0)
         to.node.receive(name, self._incarnation, messages)
 

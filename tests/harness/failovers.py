@@ -224,7 +224,7 @@ class Trial:
         states: dict[int, dict[str, str]] = {}
 
         def agree() -> bool:
-            # Nodes compute a state digest when the log's timestamps enter a new second, which takes a write.
+            # Nodes compute a state digest only when a log entry is stamped with a new second, so send a write.
             connection = Connection(leader)
             try:
                 connection.ask([b"INCR", b"compared"])

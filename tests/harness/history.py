@@ -118,7 +118,7 @@ class Connection:
 
 
 class KeptLedger(Ledger):
-    """The simulator's ledger, which also saves the histories that fail its check. Its users hold ``lock``."""
+    """Records operations, checks them for linearizability and saves failing histories. Callers must hold ``lock``."""
 
     def __init__(self, name: str, random: Random) -> None:
         self.lock = threading.Lock()
@@ -369,7 +369,7 @@ class Caller(threading.Thread):
         return answer
 
     def run_asked(self, asked: OpenOperation) -> None:
-        """Run an operation of the ledger and record its outcome."""
+        """Send a command that the ledger generated, and record its outcome for the linearizability check."""
         ledger = self._load.ledger
         try:
             answer = self._ask(asked.args)

@@ -1,6 +1,6 @@
 """Runs the handlers of data commands in this process, without the rest of a node.
 
-Guarantees: time stands still unless ``pass_ms`` moves it. SELECT works, other commands of ``Plane.SERVER`` are unknown.
+Guarantees: time stands still unless ``pass_ms`` moves it. SELECT works; other server commands, such as INFO, do not.
 """
 
 from __future__ import annotations

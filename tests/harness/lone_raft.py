@@ -1,6 +1,6 @@
 """A single consensus core, whose peers the test simulates.
 
-``node`` builds one with a given durable log, term and vote. ``turn`` processes one Ready, as the real driver would.
+``node`` builds one with a given durable log, term and vote. ``turn`` processes one batch of its output (``Ready``).
 """
 
 from __future__ import annotations

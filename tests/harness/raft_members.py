@@ -49,7 +49,7 @@ class Letter(NamedTuple):
 
 
 class Write(NamedTuple):
-    """A Ready that is being written, and the positions to report once it is durable."""
+    """A batch of Raft output (``Ready``) being written to disk, and the log positions to report once it is durable."""
 
     ready: Ready
     term: int
@@ -124,7 +124,7 @@ class Member:
         self.disk = disk
         self.settings = settings
         self.chance_value = 0
-        """The value of every random draw, limited to the range: 0 gives the shortest election timeout."""
+        """What the fake random generator returns, clamped to the range asked: 0 gives the shortest election timeout."""
         self.is_disk_slow = False
         self.is_apply_held = False
         self.writes: list[Write] = []
@@ -250,7 +250,7 @@ class Group:
         self._tell = tell
 
     def add(self, name: str, settings: Settings, disk: Disk) -> None:
-        """Add a member, whose group is the configuration on its own disk."""
+        """Add a member; it reads the group's membership from ``disk``."""
         assert name not in self.members
         self.members[name] = Member(name, settings, disk, self._tell)
 

@@ -30,7 +30,7 @@ class Letter(NamedTuple):
 
 
 class Write(NamedTuple):
-    """A Ready that is being written."""
+    """A batch of Raft output (``Ready``) that is being written to disk."""
 
     ready: Ready
     term: int
@@ -92,7 +92,7 @@ class Disk:
         self.commit_index = max(self.commit_index, write.commit_index)
 
     def begin_behind_image(self, index: int, term: int) -> None:
-        """Drop the log, which continues after a received snapshot."""
+        """Discard all entries, and restart the log after a received snapshot that ends at ``index``."""
         self.first_index = index + 1
         self.base_term = term
         self.entries = []

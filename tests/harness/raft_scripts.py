@@ -212,7 +212,7 @@ class Story:
         self._raft(words).propose_change(changes, STAMP_MS, auto_leave=bool(words.number("auto-leave", 1)))
 
     def leave_joint(self, words: Words) -> None:
-        """NAME: propose leaving the joint configuration."""
+        """NAME: propose ending a membership change, by leaving the joint configuration of old and new voters."""
         self._raft(words).propose_change([], STAMP_MS)
 
     def read_index(self, words: Words) -> None:

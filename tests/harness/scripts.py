@@ -55,7 +55,7 @@ def server_of(path: Path) -> Server:
 
 
 def scripts_in(folder: Path, *, for_their_servers: bool = False) -> list[object]:
-    """Return a folder's scripts as pytest parameters. ``for_their_servers`` marks newer servers' scripts ``tools``."""
+    """Return scripts as pytest parameters. With ``for_their_servers``, those not for Redis 7.0 get mark ``tools``."""
     return [
         pytest.param(
             path,

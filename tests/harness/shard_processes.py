@@ -26,7 +26,7 @@ from tests.released.programs import TODAY, Program
 
 
 class ShardProcesses:
-    """Shards 0, 1, … of ``nodes`` members each. Several start with equal shares of the slots.
+    """Shards 0, 1, … of ``nodes`` members each. If there are several shards, the slots are split evenly at the start.
 
     With a single shard, sharding stays off until the test calls ``prepare``.
     """

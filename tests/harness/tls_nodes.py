@@ -16,7 +16,7 @@ from tests.harness.process import NodeProcess
 
 USER: Final = "app"
 PASSWORD: Final = "grün: 1"
-"""Only basic authentication can carry this password."""
+"""Not ASCII, so over HTTP and gRPC it can be sent only with Basic authentication, not as a Bearer token."""
 SERVER_NAME: Final = "redan.test"
 
 

@@ -1,4 +1,4 @@
-{{- /* Takes the values `backup` or `restore`. The root of a volume may hold lost+found, so backups get a folder. */ -}}
+{{- /* Takes .Values.backup or .Values.restore. Returns the S3 URL, or a subfolder: a volume may hold lost+found. */ -}}
 {{- define "redan.backupTarget" -}}
 {{- if and (not .s3.url) (or .s3.endpoint .s3.region .s3.existingSecret) -}}
 {{- fail "s3.endpoint, s3.region and s3.existingSecret need s3.url" -}}

@@ -12,7 +12,7 @@ script_memory_max, and client buffers twice their limits. No limit exceeds the n
 {{- define "redan.memoryBounds" -}}
 {{- with get (get (.Values.resources | default dict) "limits" | default dict) "memory" -}}
 {{- $share := div (include "redan.bytes" . | int64) (mul 16 1024 1024) -}}
-{{- /* A node refuses buffers that cannot hold the largest value. */ -}}
+{{- /* A node does not start if its client buffer limits are too small for value_bytes_max. */ -}}
 {{- $value := get ($.Values.settings | default dict) "value_bytes_max" | default "16mb" -}}
 {{- $least := div (include "redan.bytes" $value | int64) (mul 512 1024) | max 32 -}}
 script_memory_max: {{ $share | max 16 | min 256 }}mb

@@ -29,7 +29,7 @@ spec:
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ .Values.persistence.retention.whenDeleted }}
-    {{- /* Delete must be confirmed: it was the default of earlier charts, which --reuse-values would carry over. */}}
+    {{- /* whenScaled=Delete needs confirmDeleteWhenScaled: --reuse-values carries it over from older charts. */}}
     whenScaled: {{ if .Values.persistence.retention.confirmDeleteWhenScaled }}{{ .Values.persistence.retention.whenScaled }}{{ else }}Retain{{ end }}
   {{- end }}
   template:

@@ -56,7 +56,7 @@ spec:
   {{- $volumes := print (include "redan.callerVolumes" .) (include "redan.credentialVolumes" (list . true)) | fromYamlArray }}
   {{- range $volumes }}{{ if has .name (list "ca" "caller") }}{{ $_ := set .secret "optional" true }}{{ end }}{{ end }}
   {{- $volumes = append $volumes (dict "name" "refusal" "emptyDir" (dict "sizeLimit" "1Mi")) }}
-  {{- /* Helm has not changed this ConfigMap yet. */}}
+  {{- /* The hook runs before the upgrade, so this ConfigMap still holds the installed replica count. */}}
   {{- $installed := dict "name" (printf "%s-replicas" (include "redan.fullname" .)) "optional" true }}
   volumes: {{ append $volumes (dict "name" "installed" "configMap" $installed) | toJson }}
 {{- end }}
