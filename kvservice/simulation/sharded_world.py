@@ -196,7 +196,10 @@ class ShardedWorld(Shard):
         if self._is_chosen_by_seed:
             conditions = with_options_by_seed(with_workloads_by_seed(conditions, seed), seed)
             first_level = LEVEL_3 if seed % UPGRADES_EVERY == 1 else None
-            conditions = conditions._replace(keyless_clients=1, first_level=first_level, evicts=seed % 5 == 3)
+            # The checks of these workloads would take an evicted key for a lost one.
+            needs_all_keys = conditions.field_clients or conditions.swappers or conditions.stream_workers
+            evicts = seed % 5 == 3 and not needs_all_keys
+            conditions = conditions._replace(keyless_clients=1, first_level=first_level, evicts=evicts)
             # The workloads that name their faults do not survive the loss of a node.
             conditions = conditions._replace(adopts=not conditions.faults and seed % 2 == 0)
         self._adopts = conditions.adopts
