@@ -167,6 +167,9 @@ class Shards:
         if self._table.plan != self._followed:
             self._followed = self._table.plan
             self.links.follow_plan()
+            # The first link of a new shard opens before it has a plan, and can confirm it only now.
+            if (link := self.links.to(HOME)) is not None:
+                self._linked(link)
         self._reports.send_news()
         self._planning.check()
         if self._is_needed and not self._is_ticking:

@@ -148,3 +148,14 @@ def test_a_sole_shard_does_not_wait() -> None:
     network.nodes.pop("b:1").shards.stop()
     restart(network.home)
     assert network.home.say("SET k 1") == [OK]
+
+
+def test_a_node_of_a_new_shard_serves_though_no_other_shard_dials_it() -> None:
+    network = Network()
+    network.prepare()
+    network.silent.add("b:1")
+    one = network.add(1, "one", "b:1")
+    network.run(1)
+    assert one.shards.links.inbound == []
+    assert one.table.plan is not None
+    assert one.replica.status.refusal is None
