@@ -94,7 +94,7 @@ def test_a_reply_is_encoded_in_both_versions(reply: Reply, resp2: bytes, resp3: 
 
 
 def test_what_is_no_reply_is_not_sent() -> None:
-    with pytest.raises(TypeError, match="bytearray is no reply"):
+    with pytest.raises(TypeError, match="bytearray is not a reply type"):
         encode_resp2([bytearray(b"x")])  # type: ignore[list-item]
 
 
