@@ -8,16 +8,30 @@ from tests.checkers.run import run
 
 pytestmark = [pytest.mark.checkers, pytest.mark.timeout(600)]
 
+LONGER_RUNS_S = (10, 30, 60)
+
 
 @pytest.fixture
 def failed_run(tmp_path):
-    def make(checker, *, until_found=(), seconds=3, faults=(), **settings) -> Report:
+    def make(checker, *, until_found=(), at_the_end=(), seconds=3, faults=(), **settings) -> Report:
+        """Search for a planted bug, and return the report of the first run that shows all the given kinds.
+
+        A run can wait for the violations in `until_found`. Those in `at_the_end` are found only when the whole history
+        is judged. A short history may happen to lack them, and then the search goes on with a longer run.
+        """
         if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER] * (checker == "redis-comparison")):
             pytest.skip(absent)
-        report = run(Plan(checker, seconds, faults, seed=1, until_found=frozenset(until_found), **settings), tmp_path)
-        print(report)
+        for seed, duration in enumerate((seconds, *LONGER_RUNS_S), 1):
+            report = run(
+                Plan(checker, duration, faults, seed, until_found=frozenset(until_found), **settings), tmp_path
+            )
+            print(report)
+            assert {*until_found} - {DEFECT_IN_LOG} <= report.kinds
+            if {*at_the_end} <= report.kinds:
+                break
+        assert {*at_the_end} <= report.kinds
         assert not report.passed
-        assert "seed=1" in (report.folder / "report.txt").read_text()
+        assert f"seed={seed}" in (report.folder / "report.txt").read_text()
         assert "node_ready" in (report.folder / "n1.log").read_text()
         return report
 
@@ -25,27 +39,29 @@ def failed_run(tmp_path):
 
 
 def test_histories_find_stale_reads(failed_run):
-    report = failed_run("histories", read_mode="stale", faults=("isolate-follower",), until_found={"stale read"})
-    assert {"not linearizable", "not serializable"} <= report.kinds
+    at_the_end = {"not linearizable", "not serializable"}
+    failed_run(
+        "histories", read_mode="stale", faults=("isolate-follower",), until_found={"stale read"}, at_the_end=at_the_end
+    )
 
 
 def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
     at_once = {"wrong balances", "long write half done", "key expired late"}
     at_the_end = {"lost write", "write applied twice"}
     at_the_end |= {f"{name} {what} elements" for name in ("stream", "reliable queue") for what in ("loses", "repeats")}
-    report = failed_run("histories", planted_bug="writes_go_wrong", uncompiled_nodes=3, until_found=at_once, seconds=5)
-    assert at_once | at_the_end <= report.kinds
+    bug = "writes_go_wrong"
+    failed_run("histories", planted_bug=bug, uncompiled_nodes=3, until_found=at_once, at_the_end=at_the_end, seconds=5)
 
 
 def test_histories_find_keys_that_a_move_loses(failed_run):
     bug, kinds = "parcels_lose_the_first_string_of_a_slot", {"lost write", "wrong balances"}
-    assert kinds <= failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0).kinds
+    failed_run("histories", planted_bug=bug, shards=2, nodes=1, until_found=kinds, seconds=0)
 
 
 def test_a_stale_read_behind_a_late_reply_is_found(failed_run):
     kinds = {"stale read behind a late reply"}
     bug = "reads_join_proposed_entries"
-    assert kinds <= failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds).kinds
+    failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds)
 
 
 def test_the_comparison_with_redis_finds_an_exec_that_should_not_have_run(failed_run):
@@ -55,15 +71,18 @@ def test_the_comparison_with_redis_finds_an_exec_that_should_not_have_run(failed
 
 
 def test_equality_finds_what_a_snapshot_loses(failed_run):
-    report = failed_run("equality", planted_bug="snapshots_lose_deadlines", seconds=1)
+    report = failed_run(
+        "equality", planted_bug="snapshots_lose_deadlines", at_the_end={"keys differ after kill -9"}, seconds=1
+    )
     assert "keys differ while running" not in report.kinds
-    assert "keys differ after kill -9" in report.kinds
 
 
 def test_coordination_finds_repeated_writes_old_tokens_and_lost_updates(failed_run):
     kinds = {"request id ran twice", "old token accepted", "lost update"}
-    report = failed_run("coordination", planted_bug="coordination_goes_wrong", until_found=kinds, seconds=0)
-    assert kinds | {"writes did not each count once"} <= report.kinds
+    at_the_end = {"writes did not each count once"}
+    failed_run(
+        "coordination", planted_bug="coordination_goes_wrong", until_found=kinds, at_the_end=at_the_end, seconds=0
+    )
 
 
 def test_a_diverged_node_fails_the_run_whether_or_not_it_is_repaired(failed_run):
