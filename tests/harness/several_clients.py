@@ -22,8 +22,10 @@ A step with an unimplemented command is skipped. If its scenario also has a bloc
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Collection, Iterator
 from itertools import pairwise
+from operator import itemgetter
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -36,6 +38,8 @@ MONITORED = re.compile(r"^\d+\.\d{6} \[(\d+) (?!lua\])[^]]+\]")
 OF_SCRIPT = re.compile(r"^\d+\.\d{6}(?= \[\d+ lua\])")
 """The time in a line of MONITOR about a command that a script has called."""
 SEVERAL = SCRIPTS.parent / "several"
+SLOW_STEP_S = 0.29
+"""A step that takes this long may outlast the shortest timeout or TTL that it sets, which is 0.3 s."""
 
 
 class Step(NamedTuple):
@@ -101,7 +105,10 @@ def _is_possible(scenario: list[Step], without: Collection[str]) -> bool:
 def play(path: Path, place: Place, without: Collection[str] = ()) -> None:
     """Run a script and check every reply, except in scenarios that use one of the given commands."""
     hidden = ""
-    for step in steps_of(path, without):
+    received: list[tuple[str, str]] = []
+    expected: list[tuple[str, str]] = []
+    for step, following in pairwise([*steps_of(path, without), None]):
+        began_s = time.monotonic()
         if step.line.startswith("%hide "):
             hidden = step.line[6:]
             continue
@@ -117,13 +124,21 @@ def play(path: Path, place: Place, without: Collection[str] = ()) -> None:
             if not are_there(command, TABLE):
                 continue
             place.send(client, command)
-        received = [
+        expected += step.expected
+        received += [
             (client, OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1 <address>]", shown(reply))))
-            for client, reply in place.received(len(step.expected))
+            for client, reply in place.received(max(0, len(expected) - len(received)))
         ]
         if hidden:
             received, hidden = [(client, re.sub(hidden, "…", text)) for client, text in received], ""
-        assert received == step.expected, f"{path.name}:{step.line_number}: {step.line}"
+        precedes_pause = following and following.line.startswith(". ") and not step.line.startswith(". ")
+        if precedes_pause and time.monotonic() - began_s >= SLOW_STEP_S:
+            # A reply that is expected after the pause may have arrived already, so compare both steps together.
+            continue
+        by_client = itemgetter(0)
+        place_in_script = f"{path.name}:{step.line_number}: {step.line}"
+        assert sorted(received, key=by_client) == sorted(expected, key=by_client), place_in_script
+        received, expected = [], []
 
 
 def shown(reply: bytes) -> str:

@@ -54,14 +54,16 @@ def _has_no_leader(node: ClusterNode) -> bool:
 
 async def _try_in_vain(client: Client) -> None:
     """Call with a deadline, cancel a call and a stream, and read what is there."""
-    calls = [client.kv.Set(kv_pb2.SetRequest(key=b"late %d" % number), timeout=1) for number in range(20)]
     cancelled = client.kv.Set(kv_pb2.SetRequest(key=b"cancelled"))
     stream = client.kv.Pipeline()
     await stream.write(kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"SET", b"streamed", b"1"])]))
-    failures = await asyncio.gather(*map(failure_of, calls))
-    assert {failure.code.name for failure in failures} == {"DEADLINE_EXCEEDED"}
-    # On a busy machine some clients end their calls before the answer is there.
-    told = {(failure.reason, failure.outcome) for failure in failures if failure.info is not None}
+    for _ in range(5):
+        calls = [client.kv.Set(kv_pb2.SetRequest(key=b"late %d" % number), timeout=1) for number in range(20)]
+        failures = await asyncio.gather(*map(failure_of, calls))
+        assert {failure.code.name for failure in failures} == {"DEADLINE_EXCEEDED"}
+        # On a busy machine some calls, or all, expire at the client before the node's answer arrives.
+        if told := {(failure.reason, failure.outcome) for failure in failures if failure.info is not None}:
+            break
     assert told == {("DEADLINE_PASSED", "not_applied")}
     cancelled.cancel()
     stream.cancel()

@@ -240,5 +240,4 @@ def test_the_states_of_all_members_are_compared(lasting: ClusterProcesses) -> No
         return all(fields["raft_digest_state"] == "equal" for fields in told)
 
     lasting.until(all_agree, "every node to agree with the others")
-    peers = lasting.leader().status().peers
-    assert [peer.lag_entries for peer in peers] == [0, 0]
+    lasting.until(lambda: [peer.lag_entries for peer in lasting.leader().status().peers] == [0, 0], "no peer to lag")

@@ -89,6 +89,7 @@ def test_a_removed_node_says_so_refuses_and_is_no_member_after_a_restart_either(
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("k", "v")
         removed, stays = cluster.followers()
+        term = cluster.leader().status().term
         cluster.ctl("remove", removed.name, at=removed)
         cluster.until(lambda: readyz(removed)[1].count("not a member") == 1, "the removed node to hear of it")
         assert readyz(removed)[0] == 503
@@ -98,7 +99,7 @@ def test_a_removed_node_says_so_refuses_and_is_no_member_after_a_restart_either(
                 removed.client().get("k")
             assert removed.client().role()[0] == b"slave"
             assert removed.client().info("replication")["role"] == "slave"
-            assert {node.status().term for node in cluster.running()} == {1}, "it campaigned"
+            assert {node.status().term for node in cluster.running()} == {term}, "it campaigned"
             removed.kill()
             removed.launch()
             cluster.until(lambda: has_bound(removed), "the removed node to start")

@@ -29,7 +29,8 @@ class Writer(threading.Thread):
 
     def __init__(self, port: int, name: int, before: Writer | None = None) -> None:
         super().__init__(daemon=True)
-        self.port = port
+        # Connect now, because the node may be killed before the thread runs.
+        self._socket = socket.create_connection(("127.0.0.1", port), timeout=20)
         self.name_number = name
         self.sent: int = before.sent if before is not None else 0
         self.newest: list[int] = list(before.newest) if before is not None else [0] * PLACES
@@ -38,7 +39,7 @@ class Writer(threading.Thread):
         """How many writes were acknowledged to this writer."""
 
     def run(self) -> None:
-        with socket.create_connection(("127.0.0.1", self.port), timeout=20) as sock:
+        with self._socket as sock:
             replies = sock.makefile("rb")
             while True:
                 request = b""

@@ -188,7 +188,7 @@ def test_snapshots_under_writes_keep_two_and_purge_the_log(tmp_path: Path, optio
         writer = Writer(node)
         writer.start()
         with node.client() as client:
-            until(lambda: len(taken(node)) >= 3)
+            until(lambda: len(taken(node)) >= 3 and writer.acknowledged >= 50)
         node.kill()
         writer.join(TIMEOUT_S)
         assert not writer.is_alive()

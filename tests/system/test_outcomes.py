@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -75,8 +76,11 @@ def test_clients_that_give_up_an_answer_and_repeat_hear_of_the_outcome_before_th
         host, port = leader.addresses["resp"]
         with redis.Redis(host, port) as client:
             assert client.get("count") is None
+            # While the leader is paused, it cannot step down before the write is on its way.
+            leader.pause()
             follower.kill()
             other.kill()
+            threading.Timer(0.1, leader.resume).start()
             # As it is without settings: after 5 s without an answer it sends the command once more.
             lost, refused = client.pipeline(transaction=False).incr("count").get("other").execute(raise_on_error=False)
             assert str(lost).startswith("UNKNOWN")

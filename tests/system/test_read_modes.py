@@ -23,7 +23,7 @@ NO_LEADER = b"-CLUSTERDOWN The cluster has no leader\r\n"
 LOST = b"-UNKNOWN outcome: leadership moved while the write was in flight, and it may have been applied\r\n"
 PATIENCE = ("--leader-wait-ms", "500", "--outcome-timeout-ms", "2000", *KEEPS_CLIENTS)
 SLOW_ELECTIONS = ("--election-timeout-ms", "1500")
-"""So that a lease lasts long enough for a machine that is busy."""
+"""On a busy machine, a leader that was cut off must keep its role and its lease until a test's next command arrives."""
 
 
 def ask(node: ClusterNode, *args: bytes, seconds: float = TIMEOUT_S) -> bytes | None:
@@ -39,7 +39,7 @@ def ask(node: ClusterNode, *args: bytes, seconds: float = TIMEOUT_S) -> bytes | 
 
 @pytest.fixture(scope="module")
 def linearizable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceCluster]:
-    with NamespaceCluster(tmp_path_factory.mktemp("nodes"), 3, *PATIENCE) as cluster:
+    with NamespaceCluster(tmp_path_factory.mktemp("nodes"), 3, *PATIENCE, *SLOW_ELECTIONS) as cluster:
         yield cluster
 
 

@@ -11,6 +11,7 @@ from typing import BinaryIO, Final
 
 import pytest
 
+from tests.harness.cluster_processes import free_ports
 from tests.harness.process import PLANES, POLL_S, ROOT, TIMEOUT_S
 
 
@@ -48,8 +49,7 @@ def test_a_node_serves_and_stops_whatever_its_standard_error_does(
     standard_error: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     end: BinaryIO | None = request.getfixturevalue(standard_error)
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = probe.getsockname()
+    address = ("127.0.0.1", free_ports(1)[0])
     addresses = [word for plane in PLANES[1:] for word in (f"--{plane}-addr", "127.0.0.1:0")]
     command = [*SERVE, "--data-dir", str(tmp_path / "data"), "--resp-addr", f"127.0.0.1:{address[1]}", *addresses]
     if end is None:
