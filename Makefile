@@ -1,7 +1,7 @@
 # `make run` starts a node. `make test`, `make test-all` and `make nightly` run increasingly large test suites; see
 # tests/README.md. `make help` lists the other targets.
 # `make run` and `make test` need Python 3.11 or later, and make.
-# Everything else goes into .venv and build, at the versions of the lock files.
+# All other dependencies are installed into .venv and build/, at the versions in the lock files.
 
 PYTHON ?= python3
 VENV := .venv
@@ -12,13 +12,14 @@ DRILL_ARGS ?=
 PLATFORMS ?=
 # The number of cores to use.
 JOBS ?= 2
-# Each pytest worker begins with a block of neighbouring tests, and later steals tests from others. There are more workers
-# than cores, because tests with real processes wait for elections and timeouts much of the time.
+# With worksteal, each pytest worker begins with a block of neighbouring tests, and takes over tests from other workers
+# when it has finished its own. BASIC_WORKERS (for `make test`) and JOB_WORKERS (for the CI jobs) exceed the number of
+# cores, because tests with real processes spend much of their time waiting for elections and timeouts.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
 JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
-# The tests of the consensus core run in core-coverage, and in no other part of the suite.
+# The tests of the Raft core. The target core-coverage runs them, so pytest-basic and the CI jobs leave them out.
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
 	raft.py raft_random.py thesis.py)
@@ -26,10 +27,10 @@ WITHOUT_CORE = $(addprefix --ignore=,$(CORE_TESTS))
 SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/kvservice/http/api/test_guards.py tests/replication/test_peer_tls.py \
 	tests/kvservice/grpc/test_users.py tests/kvservice/cli/test_connection.py \
 	$(patsubst %,tests/system/test_%.py,cluster_secret cluster_tls passwords protected_mode tls_addresses)
-# Number of failovers of a cluster, and of kills of a single node, in the nightly run.
+# How many cluster failovers the nightly run performs, and how many times it kills a single-node server.
 FAILOVERS ?= 200
 KILLS ?= 200
-# Factor, relative to `make test`, for the number of random command sequences that the nightly run compares with Redis.
+# Multiplier for the number of random command sequences that the nightly run compares with Redis; `make test` uses 1.
 CONVERSATIONS ?= 21
 # Duration of the nightly checker run, in minutes.
 MINUTES ?= 60
@@ -39,7 +40,7 @@ RUNS ?= 1000
 HOURS ?= 0.1
 # Number of nightly simulations with three shards, which take much longer than those with one.
 SHARD_RUNS ?= 40
-# Seconds of fuzzing per parser, and the seed, which is printed in the output.
+# How many seconds `make fuzz` spends on each parser, and the random seed, which is printed in the output.
 FUZZ_SECONDS ?= 600
 FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
@@ -47,14 +48,15 @@ NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations n
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
 	test-sanitizers fuzz soak
 
-# Tests of each client interface that `make test-all` repeats with the Python fallbacks. The tests of persistence, released
-# data and the compiled modules already cover both. `make nightly` runs everything both ways.
+# A sample of tests for each client interface, which `make test-all` runs a second time with the Python fallbacks in
+# place of the compiled modules. The tests of persistence, of data from released versions and of the compiled modules
+# are not listed, because they already cover both implementations. `make nightly` repeats all tests with the fallbacks.
 FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
 	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py \
 	commands/newer/test_conversations.py::test_we_give_the_recorded_answers) \
 	tests/system/test_durability.py
 
-# The tests of the compiled modules. PYTEST_ARGS adds others.
+# The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
 	gateway/test_front_twin.py grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
@@ -103,12 +105,12 @@ pytest-basic: install
 test-all: ## Run `make test` and all other tests of CI; needs root and every tool, and skips nothing
 	.ci/run
 
-# The tests of one job of CI, apart from those of `make test`.
+# Each of these targets runs the tests of one CI job (see .ci/run), except those that `make test` already runs.
 .PHONY: pytest-server pytest-deployment pytest-clients
 pytest-server: server-tools
 pytest-deployment: deployment-tools
 pytest-clients: client-tools
-# Each of these tests keeps several programs or a compiler busy.
+# The client tests get fewer workers, because each of them keeps several programs or a compiler busy.
 pytest-clients: JOB_WORKERS = $(BASIC_WORKERS)
 pytest-server pytest-deployment pytest-clients:
 	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) --dist worksteal --part=$(@:pytest-%=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
@@ -188,7 +190,7 @@ helm-check: install ## Check that the chart's table and schema are up to date
 debian-server debian-deployment debian-clients debian-bench: install
 	@.ci/install/debian_tools $(@:debian-%=%)
 
-# After user-tools, because two runs of Maven must not download into its cache at once.
+# This target waits for user-tools because both run Maven, and two Maven runs must not download into its cache at once.
 .PHONY: clients
 clients: user-tools ## Build the clients in all languages, into build/clients
 	@.ci/clients/build_all

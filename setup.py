@@ -24,9 +24,9 @@ FLAGS = [
     "-O2",
     "-g0",
     "-fno-plt",
-    # The modules read the same memory as numbers and as bytes.
+    # The modules access the same memory through pointers of different types, which strict aliasing forbids.
     "-fno-strict-aliasing",
-    # Floating-point results must be rounded after each operation, as in Python.
+    # No fused multiply-add: floating-point results must be rounded after each operation, as they are in Python.
     "-ffp-contract=off",
     # Otherwise a function that this Python or C library lacks would only be noticed when the module is loaded.
     "-Werror=implicit-function-declaration",
@@ -58,12 +58,12 @@ def extensions() -> list[Extension]:
         )
     except CompileError as error:
         sys.exit(f"redan: Cython cannot translate {error}. {SWITCH_ADVICE}")
-    # The largest come first, so that no core is idle at the end.
+    # Compile the largest modules first, so that the parallel build does not end with one long job and idle cores.
     return sorted(translated, key=lambda extension: os.path.getsize(extension.sources[0]), reverse=True)
 
 
 class StopAtFirstError(build_ext):
-    """Compiles the modules in parallel. After an error it starts no more, so that the error is printed last."""
+    """Compiles the modules in parallel, and starts no further module after an error, so the error is printed last."""
 
     command_name = "build_ext"
     """The name under which setuptools looks up the options."""
@@ -86,10 +86,11 @@ def description() -> str:
 
 
 class KeepClientApart(build_py):
-    """Shares no file with the distribution `redan-client`, so that each can be installed and removed independently.
+    """Packages the Python client so that this distribution shares no file with the distribution `redan-client`.
 
-    The client is moved to kvservice/redan_client, and a module redan_client.py redirects imports there. If
-    `redan-client` is installed too, Python imports its package instead of that module.
+    Either distribution can then be installed or removed without breaking the other. The client is moved to
+    kvservice/redan_client, and a module redan_client.py redirects imports there. If `redan-client` is installed too,
+    Python imports its package instead of that module.
     """
 
     def run(self) -> None:
@@ -104,12 +105,12 @@ class KeepClientApart(build_py):
         shutil.copy("clients/python/beside_server.py", built / "redan_client.py")
 
 
-# The processes that Cython starts may import this file.
+# Cython's worker processes may import this file, and must not run setup() again.
 if __name__ == "__main__":
     setup(
         ext_modules=extensions(),
         cmdclass={"build_ext": StopAtFirstError, "build_py": KeepClientApart},
-        # Timestamps do not show a change of a C header or of a flag, so every build compiles everything.
+        # `force` recompiles everything, because setuptools' timestamp check misses changes to C headers and flags.
         options={"build_ext": {"parallel": os.cpu_count(), "force": True}},
         long_description=description(),
         long_description_content_type="text/markdown",

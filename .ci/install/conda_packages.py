@@ -15,7 +15,7 @@ from rattler import VirtualPackage, install, solve
 
 
 async def install_packages(folder: Path, wanted: list[str]) -> None:
-    """Install the packages, unless they are there."""
+    """Install the packages, unless an earlier run has installed the same list into this folder."""
     stamp, names = folder / "installed", ", ".join(wanted)
     if stamp.exists() and stamp.read_text() == names:
         return
@@ -37,5 +37,5 @@ if __name__ == "__main__":
             f"install: {', '.join(wanted)} cannot be installed from conda-forge: {error}", file=sys.stderr, flush=True
         )
         code = 1
-    # A thread of rattler may still call into Python, which would crash an interpreter that is shutting down.
+    # Exit without the interpreter's normal shutdown, which would crash if a rattler thread still called into Python.
     os._exit(code)

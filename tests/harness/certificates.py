@@ -1,7 +1,8 @@
 """Certificates for tests of mutual TLS.
 
-Guarantees: unless the caller says otherwise, they are valid for two days, for 127.0.0.1, as a server and as a client.
-They have only the extensions that `openssl req -x509` and `openssl x509 -req` add, as most users' certificates do.
+Guarantees: unless the caller says otherwise, a certificate is valid for two days, is issued for 127.0.0.1, and can be
+used by both a server and a client.
+It has only the extensions that `openssl req -x509` and `openssl x509 -req` add, as most users' certificates do.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def certificate(directory: Path, name: str, signer: Path, *, host: str = "IP:127
 
 
 def encrypted_key(path: Path, password: bytes) -> bytes:
-    """Return the key in a file as PEM that needs a password."""
+    """Return the private key stored at ``path``, as PEM encrypted with ``password``."""
     return _pem_of(_key_in(path), serialization.BestAvailableEncryption(password))
 
 

@@ -5,7 +5,7 @@ Service. The first INCR of a key that begins with ``lost:`` reaches the node, bu
 The reply to the first INCR of a key that begins with ``unknown:`` is replaced by the error UNKNOWN.
 
 Guarantees: leaving ``ProxiedCluster`` closes all sockets and ends the thread.
-Leaves to the caller: small requests and replies, because one thread sends them all and blocks while it does.
+Leaves to the caller: keeping requests and replies small, because a single thread forwards them with blocking sends.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ MARKED_KEY: Final = re.compile(rb"\r\n((lost|unknown):\S+)\r\n")
 UNKNOWN: Final = f"-{OutcomeUnknownError.resp_prefix} the write may or may not have been applied\r\n".encode()
 SO_ATTACH_FILTER: Final = 26
 DROP_ALL: Final = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))
-"""A socket filter of one instruction, "return 0"; see socket(7)."""
+"""A BPF socket filter whose only instruction, "return 0", drops every packet; see socket(7)."""
 
 
 def ignore_packets(one: socket.socket) -> None:
@@ -73,7 +73,7 @@ class ProxiedCluster(ClusterProcesses):
         self.marked_keys: set[str] = set()
         """The keys whose reply was lost or replaced."""
         self.addresses: list[str] = []
-        """The address in front of all nodes, then those of the leader and of the followers."""
+        """The proxies' addresses: first the one in front of all nodes, then the leader's, then the followers'."""
         self.node_of_last_increment: ClusterNode | None = None
         self._connections: set[Connection] = set()
         self._silent: list[socket.socket] = []
@@ -89,7 +89,8 @@ class ProxiedCluster(ClusterProcesses):
         except BaseException:
             self.kill_all()
             raise
-        # The leader comes first everywhere, so that clients are connected to the node that will die.
+        # Put the leader first, both in `addresses` and among the shared proxy's targets, so that clients connect to the
+        # node that the test will kill.
         nodes = sorted(self.nodes.values(), key=lambda node: node is not self.first_leader)
         self.addresses = [address_of(self._service), *(address_of(self._listeners[node.name]) for node in nodes)]
         self._selector.register(self._service, selectors.EVENT_READ, nodes)
@@ -127,7 +128,10 @@ class ProxiedCluster(ClusterProcesses):
         return found[0]
 
     def kill(self, node: ClusterNode, *, silently: bool = False) -> None:
-        """Kill a node and close its clients' connections. With ``silently`` they hang instead, as in a power loss."""
+        """Kill a node and close its clients' connections.
+
+        With ``silently``, the connections hang instead of closing, as they do when a machine loses power.
+        """
         with self._lock:
             listener = self._listeners[node.name]
             self._selector.unregister(listener)
@@ -135,7 +139,8 @@ class ProxiedCluster(ClusterProcesses):
                 ignore_packets(listener)
             else:
                 listener.close()
-            # Also close connections that drop replies: after an unplanned election they may be on another node.
+            # Also close every connection whose replies are being dropped. After an unplanned election, such a
+            # connection may lead to a node other than the one being killed.
             for connection in [one for one in self._connections if one.node is node or one.loses_replies]:
                 if silently:
                     ignore_packets(connection.client)

@@ -1,7 +1,8 @@
 """A cluster in one thread, with real nodes, Raft cores and logs, in-memory disks, and a simulated network.
 
 A typical test creates a cluster, acts on it, calls ``settle`` to finish all pending writes and deliveries, and checks
-the result. Time passes only with ``tick``. A killed member keeps all it wrote; after a power cut only what was synced.
+the result. Time passes only with ``tick``. A killed member keeps everything that it wrote to its disk, whereas a power
+cut keeps only what was synced.
 """
 
 from __future__ import annotations
@@ -27,11 +28,14 @@ from tests.harness.key_values import KeyValues, Snapshot, Waiter
 WAL_DIRECTORY = Path("/data/wal")
 SALT = b"saltsalt"
 ROUNDS_MAX = 2000
-"""The most delivery rounds until the cluster is idle; a cluster that needs more is in a message loop."""
+"""The maximum number of delivery rounds in ``settle``. A cluster that is still busy after that is in a message loop."""
 
 
 class KilledError(BaseException):
-    """The process of a member was killed at a crash point. No code under test catches it."""
+    """Simulates a kill at a crash point: a named place in the node's code at which a test can stop the member.
+
+    It is a BaseException, so that no code under test catches it.
+    """
 
 
 class Member:
@@ -47,17 +51,17 @@ class Member:
         self.name = name
         self.initial = initial
         self.settings = cluster.settings
-        """Takes effect at the next start."""
+        """The member's Raft settings. A change takes effect at its next start."""
         self.disk = FaultyDisk()
         self.snapshots: list[Snapshot] = []
         self.incarnation = 0
         self.clock_error_ms = 0
-        """The offset of its wall clock."""
+        """The offset of this member's wall clock from the cluster's simulated time."""
         self.is_up = False
         self.is_disk_stalled = False
         self.damage: list[StorageError] = []
         self.killed_at = ""
-        """The crash point at which it was killed last."""
+        """The name of the crash point at which this member was last killed."""
         self._kill_at = ("", 0)
 
     def start(self) -> None:
@@ -112,7 +116,7 @@ class Member:
                 raise KilledError
 
     def run(self, act: Callable[[Member], None]) -> None:
-        """Run an action of the member, which may end at a crash point."""
+        """Call ``act`` with this member, and kill the member if it reaches the crash point set with ``kill_at``."""
         try:
             act(self)
         except KilledError:
@@ -130,7 +134,7 @@ class Member:
         return any(term == self.node.term for _, term, _ in self.machine.applied[-1:])
 
     def write_disk(self) -> bool:
-        """Let the log write what is queued; return whether anything was queued."""
+        """Write the queued records of the write-ahead log to the disk; return whether there were any."""
         if not self.is_up or self.is_disk_stalled:
             return False
         token = self.wal.write_queued()
@@ -151,7 +155,7 @@ class Member:
 
 
 class Switchboard:
-    """The transport of one member between two restarts."""
+    """The simulated network transport of one member. Each start of the member creates a new one."""
 
     def __init__(self, cluster: Cluster, member: Member) -> None:
         self._cluster = cluster
@@ -164,7 +168,8 @@ class Switchboard:
     def _hand_over(self, to: Member, messages: list[Message]) -> None:
         name, settings = self._member.name, self._member.node.raft.settings
         if isinstance(to.node, LeasedNode):
-            # On a real connection, the handshake says how long the sender withholds votes for a leader's read lease.
+            # Stand in for the handshake of a real connection. It tells the receiver for how long the sender refuses to
+            # vote after hearing from a leader, which the leader's read lease relies on.
             to.node.promised(name, settings.election_ticks_min * TICK_MS if settings.read_lease else 0)
         to.node.receive(name, self._incarnation, messages)
 
@@ -321,7 +326,7 @@ class Cluster:
         return outcome
 
     def values(self, key: str) -> list[str | None]:
-        """What each member that is up has applied for a key."""
+        """Return the value of ``key`` on each running member."""
         return [member.machine.values.get(key) for member in self.members.values() if member.is_up]
 
     # -- faults -------------------------------------------------------------------------------------------------------
@@ -349,7 +354,7 @@ class Cluster:
         return self[name]
 
     def isolate(self, *names: str) -> None:
-        """Cut the links between these members and the others, without resetting connections."""
+        """Cut the links between the named members and all other members, without resetting connections."""
         for inside in names:
             for outside in self.members:
                 if outside not in names:

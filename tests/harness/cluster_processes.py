@@ -1,7 +1,8 @@
 """A cluster of real processes on 127.0.0.1, with helpers to start, stop and query its nodes.
 
-Guarantees: leaving the context leaves no process behind; every wait has a timeout, whose error says for what.
-Leaves to the caller: asserting.
+Guarantees: leaving the context leaves no process behind; every wait has a timeout, and the timeout error names the
+condition that was not met.
+Leaves to the caller: checking the results.
 """
 
 from __future__ import annotations
@@ -35,10 +36,13 @@ REDIS_ERRORS: Final = (redis.RedisError, OSError)
 FREE_PORTS: Final = range(20_000, 32_000)
 PORT_TRIES: Final = 200
 PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()}"
-"""Holds the position in FREE_PORTS of the next port."""
+"""A file, shared by all test processes, that holds the index in FREE_PORTS of the next port to hand out."""
 POLL_S_MAX: Final = 0.05
 KEEPS_CLIENTS: Final = ("--cut-off-after-ms", "0")
-"""Options that keep a node without a leader from closing connections, so that tests do not race that timeout."""
+"""Options that stop a node from closing its client connections when it has had no leader for some time.
+
+Without them, a test's result would depend on whether an election finishes before that timeout.
+"""
 
 
 class ClusterNode(NodeProcess):
@@ -57,7 +61,7 @@ class ClusterNode(NodeProcess):
         return f"{host}:{port}"
 
     def status(self) -> Any:
-        """Return its StatusResponse; raises grpc.RpcError when it does not answer."""
+        """Return the node's StatusResponse; raises grpc.RpcError if the node does not respond."""
         client = ClusterClient([self.grpc_endpoint])
         return client.ask(self.grpc_endpoint, "Status", cluster_pb2.StatusRequest(), TIMEOUT_S)
 
@@ -157,7 +161,7 @@ class ClusterProcesses:
         raise TimeoutError(f"waited {TIMEOUT_S:.0f} s for {what}\n{logs}")
 
     def until_all_applied(self) -> None:
-        """Wait until every running node has applied what the leader has."""
+        """Wait until every running node has applied all entries that the leader's log holds at the time of the call."""
         leader = self.leader()
         goal = leader.status().last_index
 
@@ -194,7 +198,7 @@ class Writer(threading.Thread):
         super().__init__(daemon=True)
         self.acknowledged: list[str] = []
         self.gap_s = 0.0
-        """The longest time between two acknowledgements, since the first."""
+        """The longest time between two consecutive acknowledged writes."""
         self.errors: list[str] = []
         self._cluster = cluster
         self._prefix = prefix
@@ -248,8 +252,9 @@ class Writer(threading.Thread):
 def free_ports(count: int) -> list[int]:
     """Return ports that nobody listens on now, and that no other test has been given lately.
 
-    The ports are below the kernel's ephemeral range, and all test processes allocate them through one file. So a port
-    stays free until its server has started, and while that is down.
+    The ports are below the kernel's ephemeral range, so the kernel does not assign them to other sockets. All test
+    processes allocate them through one shared file, so parallel tests get different ones. A port therefore stays free
+    until its server starts, and also while that server is stopped.
     """
     found: list[int] = []
     with PORT_TURN.open("a+") as turn:

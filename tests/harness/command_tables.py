@@ -1,9 +1,11 @@
 """Recorded replies of real servers to COMMAND INFO and COMMAND DOCS, so that tests need only Redis 7.0.
 
-A command's reference server (oracle) is the first that has it: Redis 7.0, 7.2, 8.8, then Valkey 9.1. For each newer
-server, tests/recorded/SERVER/commands.txt has the commands that it adds, or to which it adds an option. A line has
-three tab-separated fields: the name and the replies to COMMAND INFO and COMMAND DOCS, in RESP2 with a space for each
-CRLF. Descriptive fields, such as the summary, are left out.
+A command's reference server (oracle) is the first of these servers that implements it: Redis 7.0, 7.2, 8.8, Valkey 9.1.
+For each server newer than Redis 7.0, tests/recorded/SERVER/commands.txt lists the commands that the server introduces
+or extends with an option.
+
+A line has three tab-separated fields: the name and the replies to COMMAND INFO and COMMAND DOCS, in RESP2 with a
+space for each CRLF. Descriptive fields, such as the summary, are left out.
 
 ``python -m tests.harness.command_tables`` records them again.
 """
@@ -73,7 +75,7 @@ def _without_prose(reply: bytes) -> bytes:
 
 
 def _line_of(name: str, description: Description) -> bytes:
-    # Subcommands have lines of their own.
+    # Empty the tenth field of COMMAND INFO, the list of subcommands, because each subcommand has its own line.
     info = b"".join([b"*10\r\n", *parts_of(description.info)[:9], b"*0\r\n"])
     replies = [_without_prose(reply).replace(b"\r\n", b" ")[:-1] for reply in (info, description.docs)]
     return b"\t".join([name.encode(), *replies]) + b"\n"

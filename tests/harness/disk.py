@@ -2,10 +2,12 @@
 
 The failure model, which is harsher than a real disk where that is easy to simulate:
 - After a power cut, each 512-byte sector written since its last sync has either its old or its new content.
-- A create, rename or unlink is durable after `fsync_dir` of its directory. Of the unsynced ones, a power cut keeps a
-  prefix, in order, as a journaling file system does. New directories are durable immediately.
+- A create, rename or unlink is durable after `fsync_dir` of its directory. A power cut keeps the oldest unsynced
+  changes up to some point and loses the rest, as a journaling file system does.
+  New directories are durable immediately.
 - `pwritev_durable` makes durable what it wrote and nothing else.
-- A failed sync leaves the pages readable but clean: a later sync reports success without writing them, as Linux does.
+- After a failed sync, the written data can still be read but is no longer marked dirty, so a later sync reports success
+  without writing it. Linux behaves the same way.
 - A failed write still writes the first half of its data.
 Leaves to the caller: choosing which sectors survive (`keep`). Tests try each case; simulations choose at random.
 """
@@ -38,7 +40,11 @@ class PowerCutError(BaseException):
 
 
 class _File:
-    """cache: what reads see. durable: what a power cut leaves. dirty: sectors that differ and the next sync writes."""
+    """One simulated file.
+
+    ``cache`` is the content that reads return, and ``durable`` is the content that is certain to survive a power cut.
+    ``dirty`` holds the numbers of the sectors that the next sync copies from ``cache`` to ``durable``.
+    """
 
     def __init__(self, content: bytes = b"") -> None:
         self.cache = bytearray(content)
@@ -70,7 +76,10 @@ class _File:
 
 
 class FaultyDisk:
-    """Files in memory. calls: every call that changes something, with its file, in order. Safe for several threads."""
+    """A thread-safe, in-memory file system with fault injection.
+
+    ``calls`` lists every call that changes the disk, in order, as (name of the call, path).
+    """
 
     def __init__(self, files: Mapping[Path, bytes] | None = None) -> None:
         self.calls: list[tuple[str, str]] = []
@@ -90,11 +99,14 @@ class FaultyDisk:
     # ---- faults
 
     def fail(self, call: str, nth: int, errno: int) -> None:
-        """Make the nth call of a kind from now on fail (1 is the next one). Kinds: CHANGING_CALLS, pread, open."""
+        """Make the nth future ``call`` fail with ``errno`` (1 is the next one).
+
+        ``call`` is "pread", "open", or one of CHANGING_CALLS.
+        """
         self._faults[call, self._counts[call] + nth] = errno
 
     def cut_power_at(self, nth: int, *, after: bool) -> None:
-        """Cut the power before or after the nth changing call from now on (1 is the next one)."""
+        """Cut the power before or after the nth future call that changes the disk (1 is the next one)."""
         position = len(self.calls) + nth
         self._cut_before, self._cut_after = (None, position) if after else (position, None)
 
@@ -118,7 +130,7 @@ class FaultyDisk:
         return self._counts["pread"]
 
     def after_kill(self) -> "FaultyDisk":
-        """Return the disk as a new process finds it: nothing is lost from the cache, nothing became durable."""
+        """Return the disk as a new process finds it after a kill: unsynced data is readable, but still not durable."""
         disk = FaultyDisk()
         disk._names, disk._durable_names, disk._pending = self._names, self._durable_names, self._pending
         disk._directories = self._directories
@@ -138,12 +150,12 @@ class FaultyDisk:
         return bytes(self._names[path].cache)
 
     def put(self, path: Path, content: bytes) -> None:
-        """Create a file durably, without counting a call."""
+        """Create a file durably, without recording the change in ``calls`` or triggering a fault."""
         self._names[path] = self._durable_names[path] = _File(content)
         self._directories.add(path.parent)
 
     def remove(self, path: Path) -> None:
-        """Remove a file durably, without counting a call."""
+        """Remove a file durably, without recording the change in ``calls`` or triggering a fault."""
         del self._names[path]
         self._durable_names.pop(path, None)
 

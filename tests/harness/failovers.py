@@ -34,11 +34,11 @@ ASK_S: Final = 1.0
 FILLERS: Final = 1000
 """The maximum number of SETs, of a few kilobytes each, that are sent to make a node run out of disk space."""
 DAMAGED_BYTES: Final = range(4096, 48 * 1024)
-"""The size range of the log segment to damage, so that it is neither new nor almost full."""
+"""``damage_log`` waits until the size of the newest log segment is in this range: neither new nor almost full."""
 PROMOTION_S: Final = 0.03
-"""Roughly the duration of a promotion, including the time to connect."""
+"""Roughly how long it takes to promote a learner to a voter, including the time to connect."""
 SOME: Final = 25
-"""The number of acknowledged writes that shows that the cluster is available."""
+"""The number of acknowledged writes to wait for before the cluster counts as available."""
 
 Undo = Callable[[], None]
 Fault = Callable[[ClusterNode], Undo]
@@ -46,7 +46,7 @@ Fault = Callable[[ClusterNode], Undo]
 
 
 class Failover(NamedTuple):
-    """A completed failover. gap_s: the longest time without an acknowledged write until the new leader served."""
+    """A completed failover. ``gap_s`` is the longest time without an acknowledged write during it."""
 
     fault: str
     old: str
@@ -112,7 +112,7 @@ class Trial:
     # ---- leadership
 
     def serving(self) -> list[ClusterNode]:
-        """Return the nodes that clients try; also called by other threads."""
+        """Return the running nodes that clients may connect to. The client threads call this too."""
         return [node for node in list(self.cluster.nodes.values()) if node.is_running and "resp" in node.addresses]
 
     def reachable(self) -> list[ClusterNode]:
@@ -120,7 +120,7 @@ class Trial:
         return [node for node in self.cluster.running() if node.name not in self.away]
 
     def leader(self, after_term: int = 0) -> tuple[ClusterNode, int]:
-        """Wait until a node leads in a later term, and all that are reachable follow it; return it and its term."""
+        """Wait until all reachable nodes agree on a leader in a term after ``after_term``; return it and its term."""
         deadline = time.monotonic() + TIMEOUT_S
         seen: Sequence[dict[str, str]] = ()
         while time.monotonic() < deadline:
@@ -199,7 +199,7 @@ class Trial:
             self._until(lambda node=node: self._has_applied(node, goal), f"{node.name} to apply {goal}")  # type: ignore[misc]
 
     def wait_until_well(self, node: ClusterNode) -> None:
-        """Wait until a node replicates the log again, from any leader."""
+        """Wait until a node has applied all that is committed so far. This also works while the leader changes."""
         goal = max(int(raft_of(one).get("raft_commit_index", 0)) for one in self.reachable())
         self._until(lambda: self._has_applied(node, goal), f"{node.name} to apply {goal}")
 
@@ -215,7 +215,10 @@ class Trial:
     # ---- final checks
 
     def conclude(self, failovers: int) -> None:
-        """Stop the load, and check the histories, the journals, and that all nodes have the same state."""
+        """Stop the load, check what the clients recorded (see history.py), and compare the state of all nodes.
+
+        ``failovers`` is the number of failovers that must have happened.
+        """
         assert len(self.failovers) == failovers
         self.wait_until_whole()
         self.load.settle()
@@ -224,7 +227,8 @@ class Trial:
         states: dict[int, dict[str, str]] = {}
 
         def agree() -> bool:
-            # Nodes compute a state digest only when a log entry is stamped with a new second, so send a write.
+            # Nodes compute a new state digest only when they apply an entry whose timestamp is in a later second than
+            # the previous entry's. An idle cluster would never compute one, so send a write.
             connection = Connection(leader)
             try:
                 connection.ask([b"INCR", b"compared"])
@@ -307,7 +311,10 @@ def lose_disk(cluster: ClusterProcesses) -> Fault:
 
 
 def isolate(links: Links, cluster: ClusterProcesses, *, hears: bool = False, is_heard: bool = False) -> Fault:
-    """Return a fault: cut the leader from all other nodes, both ways or one way."""
+    """Return a fault: cut the links between the leader and all other nodes.
+
+    With ``hears``, the leader still receives their traffic. With ``is_heard``, they still receive the leader's.
+    """
 
     def act(node: ClusterNode) -> Undo:
         for other in cluster.nodes:
@@ -343,10 +350,11 @@ def split(links: Links, trial: Trial) -> Fault:
 
 
 def damage_log(trial: Trial) -> Fault:
-    """Return a fault: kill the node and flip a bit in the middle of its log; it is started again and repairs itself."""
+    """Return a fault: kill the node and flip a bit in its log; undoing it restarts the node, which repairs the log."""
 
     def act(node: ClusterNode) -> Undo:
-        # Damage in the last record looks like a torn write, so wait until the segment has several records.
+        # Recovery would take damage in the last record for a torn write. Wait until the segment has several records, so
+        # that the bit in its middle belongs to an earlier one.
         trial.cluster.until(
             lambda: len(_newest_segment(node)[1]) in DAMAGED_BYTES,
             f"some kilobytes in the newest segment of {node.name}",
@@ -374,7 +382,7 @@ def flip_newest_segment(node: ClusterNode) -> None:
 
 
 def _newest_segment(node: ClusterNode) -> tuple[Path, bytes]:
-    """Return the path of the segment that a node writes to, and what is written of it."""
+    """Return the path of the log segment that a node is writing to, and its content without the trailing zeros."""
     path = max((node.data_dir / "wal").glob("*.wal"))
     return path, path.read_bytes().rstrip(b"\0")
 
@@ -421,7 +429,7 @@ def _start_with_room(node: ClusterNode, ballast: Path) -> None:
 
 
 def _start(node: ClusterNode) -> None:
-    # Another process may have its old ports by now, so clients must not connect to them.
+    # Forget the node's old addresses, so that clients do not connect to ports that another process may have taken.
     node.addresses = {}
     if node.log_path.exists():
         runs = len(list(node.log_path.parent.glob("*.log")))

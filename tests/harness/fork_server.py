@@ -1,12 +1,13 @@
-"""Starts nodes by forking a process that has already imported the program. The imports are most of a node's start.
+"""Starts nodes by forking a process that has already imported Redan, because imports take most of a node's start time.
 
 A forked node runs the ordinary entry point with its own arguments, environment and output, and is a child of the test,
 so signals and exit codes work as usual.
 
-Guarantees: nodes that start one after the other come from different interpreters, so the members of a cluster do not
-share a hash seed. A fork server ends with the process that has started it.
-Leaves to the caller: calling ``can_fork`` first. It returns False with TEST_FORK_NODES=no. Tests of startup or of
-resident memory need that, because a forked process counts library pages as resident only once it touches them.
+Guarantees: consecutive nodes are forked from different fork servers, in rotation, so the members of a three-node
+cluster do not share a hash seed. A fork server exits with the process that started it.
+Leaves to the caller: calling ``can_fork`` first. It returns False with TEST_FORK_NODES=no. Tests of startup must set
+that variable. So must tests of resident memory, because a forked process counts library pages as resident only once it
+touches them.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _ENVIRONMENT: Final = dict(os.environ)
 
 
 def _network_namespace() -> str | None:
-    """Return the network namespace of this thread, which a process that it starts inherits; None without Linux."""
+    """Return this thread's network namespace, which its child processes inherit; None on systems other than Linux."""
     with suppress(OSError):
         return os.readlink("/proc/thread-self/ns/net")
     return None
@@ -45,7 +46,7 @@ _NAMESPACE: Final = _network_namespace()
 
 
 def _read_at_import(environment: dict[str, str]) -> dict[str, str]:
-    """Return the variables that take effect before a node's entry point runs."""
+    """Return the environment variables that are read at startup or on import, so cannot be set after a fork."""
     kept = {name: value for name, value in environment.items() if name.startswith(EARLY_VARIABLES)}
     return kept | {"REDAN_COMPILED": environment.get("REDAN_COMPILED", "yes")}
 
@@ -109,7 +110,7 @@ class _Server:
             print(json.dumps(request), file=self._process.stdin, flush=True)
             return int(self._process.stdout.readline())
         except BaseException:
-            # Otherwise the next request would get this one's answer.
+            # Kill the fork server, or the next request would read the process id meant for this one.
             self._process.kill()
             self._process.wait()
             raise
@@ -122,7 +123,10 @@ _servers: Final = cycle([_Server() for _ in range(SERVERS)])
 
 
 def _serve() -> list | None:
-    """Fork a node for each line of the input, and print its process id. In the node, return the request."""
+    """Fork a node for each request line on standard input, and print its process id.
+
+    Returns the request in the forked node, and None in the fork server once the input ends.
+    """
     for line in sys.stdin:
         pid_reader, pid_writer = os.pipe()
         if (parent := os.fork()) == 0:

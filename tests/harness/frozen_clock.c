@@ -1,4 +1,5 @@
-/* Preloaded into a real server, this makes its wall clock read the milliseconds in the file FROZEN_CLOCK.
+/* A library for LD_PRELOAD that freezes the wall clock of a Redis or Valkey server. The time, in milliseconds, is read
+   from the file that the environment variable FROZEN_CLOCK names.
    The monotonic clock, which drives the server's timers, keeps running. */
 #define _GNU_SOURCE
 #include <fcntl.h>

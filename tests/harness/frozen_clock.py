@@ -1,6 +1,7 @@
-"""A real server whose wall clock moves only when a test sets it, so that TTLs, idle times and ids compare exactly.
+"""A Redis or Valkey server whose wall clock moves only when a test sets it.
 
-It preloads frozen_clock.c, which needs Linux and a C compiler.
+Its TTLs, idle times and stream ids can then be compared exactly with Redan's. The server preloads frozen_clock.c, which
+needs Linux and a C compiler.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class FrozenOracle(Oracle):
         with self._clock.open("r+b", buffering=0) as clock:
             clock.write(struct.pack("q", now_ms))
         self.now_ms = now_ms
-        # Valkey reads the wall clock only once a millisecond.
+        # Wait until the server reports the new time, because Valkey rereads the wall clock only once a millisecond.
         deadline = time.monotonic() + TIMEOUT_S
         while self._its_time_ms() != now_ms:
             assert time.monotonic() < deadline, "the server does not use the frozen clock"

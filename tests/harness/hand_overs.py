@@ -16,7 +16,7 @@ BETWEEN_S = 0.1
 def leadership_going_round(cluster: ClusterProcesses) -> Iterator[list[str]]:
     """Transfer leadership to each node in turn in the background; yield a growing list of the leaders' names.
 
-    Fails at the end if a hand-over was refused.
+    On leaving the context, an assertion fails if any transfer was refused.
     """
     done = threading.Event()
     had_it: list[str] = []

@@ -42,24 +42,30 @@ from tests.harness.resp2 import encode_command
 KEPT: Final = ROOT / "build" / "histories"
 CALLERS: Final = 6
 READERS: Final = 3
-"""Clients that only read journals. No write blocks them, so they also read from a deposed leader."""
+"""The number of clients that only read journals.
+
+They never wait for a write, so they keep reading from a deposed leader, where a stale read would occur.
+"""
 READ_REPLY_S: Final = 0.2
-"""A reader's timeout. It is short, so that a paused leader also gets reads sent after it was replaced."""
+"""The reply timeout of the read-only clients.
+
+It is short so that they keep sending new reads to a paused leader, including after a new leader has been elected.
+"""
 PAUSE_S: Final = 0.012
 """The mean pause between a client's commands. It limits the load to a few hundred a second, to spare the CPU."""
 REPLY_S: Final = 4.0
-"""A client changes node after this time without a reply: longer than any failover, shorter than a test."""
+"""A client switches to another node after this long without a reply. It is longer than any failover should take."""
 STAY_SHARE: Final = 0.97
-"""The share of replies after which a client stays with its node."""
+"""The probability that a client keeps its connection after a reply. Otherwise it chooses a node again."""
 JOURNAL_ENTRIES_MAX: Final = 300
-"""At this length a client begins its next key, so that reading one stays cheap."""
+"""After this many acknowledged appends, a client starts a new journal key, so that reading a journal stays cheap."""
 NOT_APPLIED: Final = {
     NotAppliedError.resp_prefix,
     *(each.resp_prefix for each in NotAppliedError.__subclasses__() if each.resp_prefix != RedanError.resp_prefix),
 }
 UNKNOWN: Final = {OutcomeUnknownError.resp_prefix}
 ERRORS_OF_MODELS: Final = ("not an integer or out of range", "no such key")
-"""The errors that INCR and LSET may return."""
+"""The only ERR replies that the workloads expect; they come from INCR and LSET."""
 
 
 class Refused(Exception):  # noqa: N818 - says what is the case
@@ -67,7 +73,10 @@ class Refused(Exception):  # noqa: N818 - says what is the case
 
 
 class Lost(Exception):  # noqa: N818 - says what is the case
-    """The outcome of a command is unknown. ``is_connected``: the node reported this, and the connection is open."""
+    """The outcome of a command is unknown.
+
+    ``is_connected`` is true if the node replied with UNKNOWN, so that the connection is still usable.
+    """
 
     def __init__(self, why: str, *, is_connected: bool = False) -> None:
         super().__init__(why)
@@ -141,7 +150,10 @@ class Entries(NamedTuple):
     refused: list[int]
 
     def fault_of(self, value: bytes, known: int) -> str:
-        """Check a value read after the first ``known`` appends were acknowledged; return the error or ``""``."""
+        """Check a journal's value; return a description of the violation, or ``""`` if there is none.
+
+        ``known`` is the number of appends that had been acknowledged before the read was sent.
+        """
         numbers = [int(part) for part in value.split(b",")[:-1]]
         seen = set(numbers)
         if len(seen) != len(numbers):
@@ -215,7 +227,7 @@ class Load:
         return self._nodes()
 
     def emptiest(self, random: Random, *, of_readers: bool) -> Server | None:
-        """Return the node with the fewest clients, so that a failing node never has all of them."""
+        """Return the node with the fewest readers, or the fewest writers, so that no one fault stalls all of them."""
         taken = Counter(id(caller.server) for caller in self.callers if caller.is_reader == of_readers)
         return min(self.nodes(), key=lambda node: (taken[id(node)], random.random()), default=None)
 
@@ -253,7 +265,10 @@ class Load:
             assert not caller.is_alive(), "a caller hangs"
 
     def settle(self) -> None:
-        """Stop, and check the remaining history; the cluster must be healthy. Raises RuleBroken."""
+        """Stop the clients, read all keys a last time, and check the remaining histories and the journals.
+
+        The cluster must be healthy. Raises RuleBroken on a violation.
+        """
         self.stop()
         self.raise_failure()
         deadline = time.monotonic() + TIMEOUT_S
@@ -290,13 +305,13 @@ class Caller(threading.Thread):
         self.is_reader = is_reader
         self.journal = Journal(self.name)
         self.counts = [0, 0, 0]
-        """Counts of sent commands, refused ones, and those of unknown outcome, except a reader's timeouts."""
+        """The numbers of commands [sent, refused, with unknown outcome]. The last stays 0 for a read-only client."""
         self.refusals: Counter[str] = Counter()
         self._load = load
         self._random = random
         self._connection: Connection | None = None
         self.server: Server | None = None
-        """The node that it is connected or connecting to."""
+        """The node that this client is connected or connecting to."""
 
     def run(self) -> None:
         """Send commands until stopped."""
@@ -328,7 +343,7 @@ class Caller(threading.Thread):
             self.run_asked(asked)
 
     def _connected(self) -> Connection | None:
-        """Return the connection, a new one if there is none; None if the chosen node refuses."""
+        """Return the connection, after opening one if needed; None if no connection can be opened."""
         if self._connection is None:
             self.server = self._load.emptiest(self._random, of_readers=self.is_reader)
             if self.server is None:

@@ -1,7 +1,7 @@
 """Operations as lines of JSON, so that a history that was not linearizable can be kept and checked again.
 
-Layout of a line: JSON [client, called, returned | null, commands, answers | null]; bytes are Latin-1 text. A string
-result is wrapped in a list, and so is an array: ["text"], [["text", null]].
+Layout of a line: JSON [client, called, returned | null, commands, answers | null]; bytes are Latin-1 text. In
+``answers``, a string reply is written as ["text"], and an array reply as [["text", null]].
 """
 
 import json

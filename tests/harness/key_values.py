@@ -1,6 +1,6 @@
 """A minimal key-value state machine, and objects that record the outcome of a test's reads and writes.
 
-Guarantees: entries are applied once and in order, and no waiter is answered twice, or the test fails.
+Guarantees: the test fails if an entry is applied twice or out of order, or if a ``Waiter`` is completed twice.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Waiter:
 
 
 class Snapshot(NamedTuple):
-    """The state at an index, which survives every crash."""
+    """A snapshot of the state machine at a log index. It is kept outside the simulated disk, so no crash loses it."""
 
     last_index: int
     last_term: int

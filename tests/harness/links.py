@@ -1,10 +1,11 @@
 """Network links that can be cut in each direction, with a network namespace for each node (root only).
 
-A bridge in one more namespace joins them. A cut is a rule in the receiver's packet filter, so the sender gets no error
-and retransmits, as in a real partition. TCP needs acknowledgements, so a cut in one direction soon stalls the other one
-too. Nothing outside of these namespaces reaches the nodes. tests/harness/relays cuts links without root.
+A bridge in an additional namespace connects the nodes. A cut is a rule in the receiver's packet filter, so the sender
+gets no error and retransmits, as in a real partition. TCP needs acknowledgements, so a cut in one direction soon stalls
+the other direction too.
+Nothing outside of these namespaces reaches the nodes. tests/harness/relays cuts links without root.
 
-Guarantees: `heal` undoes all cuts; leaving the cluster leaves no namespace behind.
+Guarantees: `heal` undoes all cuts; exiting the cluster's context removes all its namespaces.
 Leaves to the caller: connecting with ``NamespaceNode.connect``, or using ``ReachableCluster``.
 Reference: ip-netns(8), setns(2), iptables(8).
 """
@@ -145,7 +146,7 @@ class NamespaceLinks:
 
 
 class NamespaceNode(ClusterNode):
-    """A node in a namespace of its own. Clients reach it on its loopback address, by ``connect`` alone."""
+    """A node in its own network namespace. From outside that namespace, only ``connect`` can reach its client ports."""
 
     def __init__(self, name: str, folder: Path, links: NamespaceLinks, *options: str) -> None:
         self._namespace = links.namespace(name)
@@ -195,9 +196,10 @@ class NamespaceCluster(ClusterProcesses):
 
 
 class ReachableCluster(NamespaceCluster):
-    """Three nodes, each in a network namespace. The calling thread and what it starts run in a fourth, as clients.
+    """Three nodes, each in its own network namespace, which ordinary clients can reach.
 
-    gRPC's own threads stay outside that namespace, so gRPC calls must come from child processes.
+    Inside the context, the calling thread and the threads and processes that it starts run in a fourth namespace on the
+    same network. gRPC's own threads stay outside that namespace, so gRPC calls must come from child processes.
     """
 
     def __init__(self, folder: Path, *options: str, password: str | None = None) -> None:

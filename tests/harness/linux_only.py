@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 LINUX_ONLY: Final = {
-    # First, because importing `socket` chooses the event loop's selector.
+    # `select` must come first: importing `socket` also imports `selectors`, which picks epoll if it still exists.
     "select": r"epoll|EPOLL.*",
     "os": r"eventfd.*|EFD_.*|fdatasync|posix_f.*|POSIX_FADV_.*|RWF_.*|pipe2|sched_[gs]et.*|pidfd_open|memfd_create"
     r"|timerfd.*|O_DIRECT|O_TMPFILE|O_NOATIME|O_PATH|splice|copy_file_range|[a-z]+xattr",
@@ -15,7 +15,7 @@ LINUX_ONLY: Final = {
     "resource": r"RUSAGE_THREAD|prlimit",
     "signal": r"sigwaitinfo|sigtimedwait|pidfd_send_signal|SIGRTM..",
 }
-"""A pattern of names for each module of the standard library."""
+"""For each standard library module, a regular expression that matches its Linux-only attributes."""
 
 _SITE_CUSTOMIZE: Final = f"""
 import errno, importlib, os, re, sys

@@ -51,7 +51,10 @@ def node(
 
 
 def turn(raft: Raft, is_stored: bool = True) -> Outgoing:
-    """Process one Ready; return the outgoing messages, without those that wait for the disk unless ``is_stored``."""
+    """Process one batch of the core's output (``Ready``), and return its outgoing messages.
+
+    If ``is_stored`` is false, the disk write does not complete, so the messages that must wait for it are left out.
+    """
     ready = raft.ready()
     if ready is None:
         return []
@@ -62,7 +65,7 @@ def turn(raft: Raft, is_stored: bool = True) -> Outgoing:
 
 
 def candidate(raft: Raft) -> Raft:
-    """Make the node a candidate of the next term whose own vote is durable."""
+    """Make the node a candidate in the next term, with its vote for itself already durable."""
     raft.campaign()
     turn(raft)
     return raft
@@ -78,7 +81,7 @@ def leader(raft: Raft) -> Raft:
 
 
 def established(raft: Raft) -> Raft:
-    """Have the node elected and its no-op committed and applied."""
+    """Make the node leader, and commit and apply the no-op entry that begins its term."""
     leader(raft)
     acknowledge(raft, turn(raft))
     turn(raft)
@@ -88,7 +91,7 @@ def established(raft: Raft) -> Raft:
 
 
 def acknowledge(raft: Raft, messages: Outgoing, peers: Iterable[str] | None = None) -> None:
-    """Acknowledge the appends among ``messages``, as peers do that have stored them."""
+    """Reply with success to each AppendEntries in ``messages``, as a peer does after storing the entries."""
     for peer, message in messages:
         if isinstance(message, AppendEntries) and (peers is None or peer in peers):
             index = message.previous_index + len(message.entries)

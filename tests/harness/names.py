@@ -24,7 +24,7 @@ class HostsFile:
         self._path = folder / "hosts"
         self._addresses = {"localhost": "127.0.0.1"}
         self.update({})
-        # Nothing listens there, so any other name fails at once.
+        # No DNS server listens at this address, so resolving a name that is not in the hosts file fails at once.
         (folder / "resolv.conf").write_text("nameserver 127.0.0.254\n")
         self.wrapper = ("unshare", "--mount", "sh", "-c", _ENTER, str(folder))
         if subprocess.run([*self.wrapper, "true"], check=False, capture_output=True).returncode:

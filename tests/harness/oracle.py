@@ -1,7 +1,8 @@
 """A real Redis or Valkey server, whose replies the tests compare with ours.
 
-``Oracle()`` is the Redis 7.0 of `make install`, the only one that `make test` may need. ``Oracle(server=REDIS_8_8)``
-is one that `make servers` installs; a test that uses it has the marker ``tools``.
+``Oracle()`` starts the Redis 7.0 that `make install` installs. The tests of `make test` may use no other server.
+`make servers` installs the newer ones, such as ``Oracle(server=REDIS_8_8)``. A test that uses one of those must have
+the pytest marker ``tools``.
 
 Guarantees: ``send`` writes all commands at once and returns one raw RESP2 reply for each, or raises within the timeout.
 Leaves to the caller: sending FLUSHALL between test cases.
@@ -103,7 +104,7 @@ class Oracle:
         try:
             self.connection = Connection(self._connected(path))
             fields = bulk_of(self.send([[b"INFO", b"server"]])[0]).decode().split("\r\n")
-            # Valkey claims to be Redis 7.2, and gives its own version after that.
+            # Take the last version field: Valkey reports redis_version 7.2 first, and then its own valkey_version.
             *_, version = (field.partition(":")[2] for field in fields if field.startswith(VERSION_FIELDS))
             self.version = tuple(map(int, version.split(".")))
         except BaseException:

@@ -87,7 +87,7 @@ class Listener:
 
 
 async def echo(stream: ForwardStream) -> None:
-    """Reply to every call with its own commands."""
+    """Serve a Forward stream by replying to each forwarded call with the commands that it contains."""
     responses: deque[raft_pb2.ForwardResponse] = deque()
 
     def answer(request: raft_pb2.ForwardRequest) -> None:
@@ -100,7 +100,10 @@ async def echo(stream: ForwardStream) -> None:
 
 
 class Forwarding:
-    """The follower's side of a Forward stream, for a test that writes and reads in turn."""
+    """The follower's side of a Forward stream, which carries client commands to the leader.
+
+    It lets a test write requests and read responses one at a time.
+    """
 
     def __init__(self, call: ForwardCall) -> None:
         self._call = call
@@ -217,12 +220,16 @@ class PeerNode:
         return self.server.address
 
     def knows(self, *others: PeerNode, at: dict[str, str] | None = None) -> None:
-        """Make the others and this node the voters; ``at`` overrides their addresses."""
+        """Configure this node and ``others`` as the voters that this node knows; ``at`` overrides addresses by name."""
         addresses = {node.name: node.address for node in (self, *others)} | (at or {})
         self.peers.peers_changed(Configuration(tuple(sorted(addresses)), addresses=addresses))
 
     async def has_opened(self, *others: PeerNode) -> None:
-        """Wait for a stream to each node's current incarnation; one to an earlier incarnation may still look open."""
+        """Wait until this node has an open stream to each of ``others``.
+
+        The incarnation (the number that identifies one start of a node) must match, because a stream from before a
+        peer's restart may still look open.
+        """
 
         def leads_to(other: PeerNode) -> bool:
             link = self.peers.links.get(other.name)
@@ -262,7 +269,8 @@ class Proxy:
         self.connections = 0
 
     async def __aenter__(self) -> Self:
-        # asyncio.start_server accepts in tasks that cannot be awaited, so it leaks connections made during shutdown.
+        # Accept connections by hand. asyncio.start_server sets up each connection in a task that the caller cannot
+        # await, so it would leak connections that arrive during shutdown.
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=16)
         self._listener.setblocking(False)
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)

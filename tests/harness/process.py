@@ -1,8 +1,8 @@
 """A node as a real process, on ports that the kernel chooses.
 
-Guarantees: ``NodeProcess`` returns from ``start`` when the node is ready or raises with its log; leaving the context
-leaves no process behind; every wait has a timeout.
-Leaves to the caller: the data directory, which outlives the process, so that a second one may start on it.
+Guarantees: ``NodeProcess.start`` returns once the node is ready, or raises an error that includes the node's log;
+leaving the context leaves no process behind; every wait has a timeout.
+Leaves to the caller: removing the data directory. It outlives the process, so that a node can be restarted on it.
 """
 
 from __future__ import annotations
@@ -114,7 +114,10 @@ class NodeProcess:
         return [json.loads(line) for line in lines if line.startswith(b"{") and line.endswith(b"}")]
 
     def wait_for_events(self, name: str, count: int = 1) -> list[dict[str, object]]:
-        """Wait for this many log lines with an event, and return them. A reply may arrive before its log line."""
+        """Wait until the node has logged the event ``name`` at least ``count`` times, and return those log lines.
+
+        Tests need to wait because a node may send a reply before it writes the related log line.
+        """
         deadline = time.monotonic() + TIMEOUT_S
         while len(found := [line for line in self.events() if line.get("event") == name]) < count:
             assert time.monotonic() < deadline, f"{len(found)} of {count} {name} within {TIMEOUT_S} s"

@@ -91,11 +91,11 @@ class Disk:
         self.commit_index = max(self.commit_index, min(write.commit_index, self.last_index))
 
     def between(self, first: int, last: int) -> list[Entry]:
-        """Return stored entries, both ends included; none if the first is deleted."""
+        """Return the entries from ``first`` to ``last`` inclusive, or none if ``first`` has been compacted away."""
         return self.entries[first - self.first_index : last + 1 - self.first_index] if first >= self.first_index else []
 
     def log(self) -> RaftLog:
-        """Return the log as a core finds it at its start."""
+        """Return the log that the Raft core would load from this disk at startup."""
         snapshot = self.snapshot
         base = self.first_index - 1
         runs = [(base, snapshot.last_term if base == snapshot.last_index else self.base_term)]
@@ -117,14 +117,17 @@ class Disk:
 
 
 class Member:
-    """A core, its disk, and its pending writes."""
+    """One member of the group: a Raft core, its disk, and its pending disk writes."""
 
     def __init__(self, name: str, settings: Settings, disk: Disk, tell: Tell) -> None:
         self.name = name
         self.disk = disk
         self.settings = settings
         self.chance_value = 0
-        """What the fake random generator returns, clamped to the range asked: 0 gives the shortest election timeout."""
+        """The value that the fake random generator returns, capped to the requested range.
+
+        0 gives the shortest election timeout.
+        """
         self.is_disk_slow = False
         self.is_apply_held = False
         self.writes: list[Write] = []
@@ -143,7 +146,7 @@ class Member:
         self._replay()
 
     def advance(self) -> list[Letter]:
-        """Process Readies until there are none; return the messages to send."""
+        """Process the core's output (``Ready`` batches) until none is left; return the messages to send."""
         letters: list[Letter] = []
         self._show_state()
         for _ in range(STEPS_MAX):
@@ -246,7 +249,7 @@ class Group:
         self.letters: list[Letter] = []
         """The messages in flight, oldest first."""
         self.cut: set[tuple[str, str]] = set()
-        """(sender, receiver) of links that lose everything."""
+        """The links that drop every message, as (sender, receiver)."""
         self._tell = tell
 
     def add(self, name: str, settings: Settings, disk: Disk) -> None:
@@ -275,7 +278,10 @@ class Group:
         return taken
 
     def deliver(self, letter: Letter, is_newest: bool = True) -> None:
-        """Deliver a message. For a snapshot, deliver either the sender's newest one or the one originally sent."""
+        """Deliver a message.
+
+        A snapshot message carries the sender's newest snapshot if ``is_newest``, and otherwise the one originally sent.
+        """
         content = letter.content
         if isinstance(content, InstallSnapshot):
             newest = self.members[letter.sender].disk.snapshot

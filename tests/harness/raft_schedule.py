@@ -31,7 +31,7 @@ SETTINGS = Settings(
     uncommitted_bytes_max=400,
     memory_bytes_max=60,
 )
-"""Small, so that every limit is reached."""
+"""Raft settings with small limits, so that a short run reaches every one of them."""
 
 
 def check_complete(raft: Raft, entry: Entry, committed_in: int) -> None:
@@ -67,7 +67,10 @@ class Schedule:
         """Members that are cut off from the others."""
         self.committed: dict[int, Entry] = {}
         self.committed_in: dict[int, int] = {}
-        """The term in which each entry was first seen to be committed; a leader of an earlier one need not have it."""
+        """For each log index, the term in which its entry was first seen to be committed.
+
+        Only the leaders of later terms are required to have that entry.
+        """
         self.leaders: dict[int, str] = {}
         self.proposed = 0
         self.reads = 0
@@ -96,7 +99,10 @@ class Schedule:
         assert known is None or known.term == snapshot.last_term
 
     def check_majority(self, member: Member, entry: Entry) -> None:
-        """Check that a majority of the voters has the entry on disk, or had it and is known to have lost it."""
+        """Check that a majority of the voters have the entry on disk.
+
+        A voter in quarantine (one that has lost its disk and not yet caught up) counts as having it.
+        """
         configuration = member.raft.configuration
         if entry.kind == EntryKind.CONFIGURATION or self.with_changes:
             return
@@ -107,7 +113,7 @@ class Schedule:
         assert holders > len(configuration.voters) // 2, f"{entry} is applied, and on {holders} disks"
 
     def check(self) -> None:
-        """Check leaders and logs."""
+        """Check that each term has at most one leader, and that a new leader has all earlier committed entries."""
         for member in self.members.values():
             raft = member.raft
             if not member.is_up or raft.role is not Role.LEADER:
@@ -119,7 +125,7 @@ class Schedule:
             assert self.leaders[raft.term] == raft.name, f"{self.leaders} and {raft.name} lead term {raft.term}"
 
     def check_logs(self) -> None:
-        """Check that two logs with the same entry are the same up to it (log matching)."""
+        """Check log matching: if two logs have the same term at an index, they also agree at all earlier indexes."""
         logs = [member.raft.log for member in self.members.values() if member.is_up]
         for count, one in enumerate(logs):
             for other in logs[:count]:
@@ -187,7 +193,10 @@ class Schedule:
             member.advance()
 
     def cut_one(self) -> None:
-        """Partition one or two members, often the leader, from the others; messages in flight are delayed or lost."""
+        """Partition one or two random members, and often the leader too, from the rest of the group.
+
+        Messages in flight are delayed or lost.
+        """
         leading = [member.name for member in self.leading()]
         count = 2 if len(self.members) > 3 and self.rng.random() < 0.5 else 1
         self.cut = set(self.rng.sample(sorted(self.members), k=count))
@@ -300,7 +309,10 @@ class Schedule:
             member.advance()
 
     def reset_one(self) -> None:
-        """Reset a connection, or forget a leader for no reason."""
+        """Report to a random member that its connection to a peer was reset.
+
+        Sometimes the member is also made to forget its leader.
+        """
         if len(self.up()) >= 2:
             one, other = self.rng.sample(self.up(), k=2)
             one.raft.peer_unreachable(other.name)
@@ -358,7 +370,7 @@ class Schedule:
         raise AssertionError("\n".join(["no agreement", *map(told, self.members.values())]))
 
     def settle(self) -> None:
-        """Deliver all messages over intact links and complete all writes, a bounded number of times."""
+        """Deliver all messages over intact links and complete all writes; repeat until idle, for at most 30 rounds."""
         for _ in range(30):
             letters, self.letters = self.letters, []
             late = [letter for letter in letters if (letter.sender in self.cut) is not (letter.receiver in self.cut)]
@@ -379,7 +391,11 @@ class Schedule:
                 return
 
     def is_agreed(self) -> bool:
-        """Return whether there is a leader, and every member of its configuration has applied its whole log."""
+        """Return whether there is a leader, and every member of its configuration has applied its whole log.
+
+        The first call that finds a leader proposes one final entry and returns False, so True shows that the group can
+        still commit.
+        """
         leading = self.leading()
         if not leading:
             return False

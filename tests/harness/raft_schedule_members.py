@@ -60,7 +60,7 @@ class Disk:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry, or of the snapshot where there is none."""
+        """The index of the last log entry; if the log is empty, the index just before ``first_index``."""
         return self.first_index + len(self.entries) - 1
 
     def holds(self, index: int, term: int) -> bool:
@@ -70,7 +70,7 @@ class Disk:
         return index <= self.last_index and self.entries[index - self.first_index].term == term
 
     def term_of(self, index: int) -> int:
-        """Return the term of an entry that is here, or of the one before the first."""
+        """Return the term of a stored entry, or of the entry just before ``first_index``."""
         return self.base_term if index == self.first_index - 1 else self.entries[index - self.first_index].term
 
     def between(self, first: int, last: int) -> list[Entry]:
@@ -127,7 +127,7 @@ class Disk:
 
 
 class Member:
-    """A core, its driver and its disk."""
+    """One member of the group: a Raft core, its disk, and the driver code that acts on the core's output."""
 
     def __init__(self, name: str, disk: Disk, schedule: Schedule) -> None:
         self.name = name
@@ -159,7 +159,7 @@ class Member:
         self.apply()
 
     def crash(self) -> None:
-        """Lose everything but the disk."""
+        """Crash the member. Only its disk survives, because ``start`` rebuilds all other state."""
         self.is_up = False
 
     def advance(self) -> None:
@@ -231,7 +231,10 @@ class Member:
         self.raft.step(letter.sender, letter.message)
 
     def answer_fetch(self) -> None:
-        """Read entries from the disk for a peer: all, some, or none if they are gone."""
+        """Complete the core's oldest request to read log entries from disk for a peer.
+
+        The core gets at most four of the entries, or none if they have been compacted away.
+        """
         fetch = self.fetches.pop(0)
         rng = self.schedule.rng
         disk = self.disk

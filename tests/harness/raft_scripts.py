@@ -13,7 +13,7 @@ What follows a command, up to an empty line, a comment or the next command, is i
 arguments are names, ``key=value``, ``key=(several values)``, and text in double quotes. ``quietly`` before a command
 hides its output. The commands are the methods of ``Story``, whose docstrings give their syntax.
 
-Guarantees: ``rewritten`` changes nothing but what follows the commands.
+Guarantees: ``rewritten`` changes only the expected output, never the commands or comments.
 """
 
 from __future__ import annotations
@@ -163,7 +163,10 @@ class Story:
         self.state(words)
 
     def lose_disk(self, words: Words) -> None:
-        """NAME [keep=I] [forget-term=yes]: delete the entries after index I, and restart in quarantine."""
+        """NAME [keep=I] [forget-term=yes]: delete the entries after index I, and restart in quarantine.
+
+        A member in quarantine neither votes nor campaigns until it has caught up.
+        """
         (name,) = words.plain
         disk = self.group.members[name].disk
         keep = words.number("keep", disk.snapshot.last_index)
@@ -229,7 +232,7 @@ class Story:
         self._raft(words).forget_leader()
 
     def unreachable(self, words: Words) -> None:
-        """NAME PEER: the connection to the peer was reset."""
+        """NAME PEER: report to NAME that its connection to PEER was reset."""
         self._raft(words).peer_unreachable(words.plain[1])
 
     # -- the disk, and the state machine ------------------------------------------------------------------------------
@@ -263,7 +266,7 @@ class Story:
         member.disk.snapshot = InstallSnapshot(0, applied, term, member.raft.configuration)
 
     def compact(self, words: Words) -> None:
-        """NAME INDEX: delete entries up to there; takes a snapshot if the newest does not cover them."""
+        """NAME INDEX: delete the log entries up to INDEX; take a snapshot first if the newest does not cover them."""
         member = self.group.members[words.plain[0]]
         index = int(words.plain[1])
         if member.disk.snapshot.last_index < index:
@@ -329,7 +332,7 @@ class Story:
         self.told += [letter.told() for letter in self.group.letters if _fits(letter, words)]
 
     def state(self, words: Words) -> None:
-        """[NAME…]: show role, term and log of these, or of all."""
+        """[NAME…]: show the role, term and log positions of these members, or of all members."""
         for name in words.plain or self.group.members:
             raft = self.group.members[name].raft
             log = raft.log
@@ -342,7 +345,7 @@ class Story:
             )
 
     def status(self, words: Words) -> None:
-        """NAME: show what the leader knows of its peers."""
+        """NAME: show the replication progress that the leader NAME tracks for each peer."""
         self.told += [f"{peer} {progress!r}" for peer, progress in self._raft(words).progress.items()]
 
     def raft_log(self, words: Words) -> None:

@@ -1,8 +1,9 @@
 """TCP relays between the nodes of a cluster, which can cut a link in each direction without privileges.
 
-Each node is reached by its peers through a relay in this process, at the address that it advertises. The relay looks up
-which node's process has the other end of a connection, so it knows both ends of every link. While a link is cut, its
-data and any close of the connection are held back. They arrive when it is healed, as they would by TCP retransmission.
+Each node advertises the address of its own relay, which runs in this process, so its peers connect through that relay.
+The relay finds the sending node by looking up in /proc which process owns the connecting socket. While a link is cut,
+the relay holds back its data, and also the closing of a connection. Both are delivered when the link is healed, as they
+would be by TCP retransmission.
 
 Guarantees: leaving ``Relays`` ends all connections and threads; a stalled node does not delay the other links.
 Leaves to the caller: running the nodes on this machine, and giving them only the relays' addresses for their peers.
@@ -24,9 +25,9 @@ from tests.harness.process import TIMEOUT_S
 
 PART_BYTES: Final = 1 << 16
 TABLES: Final = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
-"""gRPC connects to IPv4 addresses through IPv6 sockets."""
+"""The kernel's tables of TCP sockets. tcp6 is needed because gRPC connects to IPv4 addresses through IPv6 sockets."""
 LOCAL, INODE = 1, 9
-"""Columns of these tables."""
+"""The columns of the local address and of the socket's inode in TABLES."""
 
 
 def has_socket(pid: int, port: int) -> bool:

@@ -27,7 +27,10 @@ def encode_reply(reply: Reply) -> bytes:
 
 
 def end_of_element(stream: bytes | bytearray, start: int) -> tuple[int, int]:
-    """Return the position after a value or an array's header, and the length of that array. Raise IncompleteError."""
+    """Parse one value, or only the header of an array; return the position after it and the array's length.
+
+    The length is 0 for a value that is not an array. Raises IncompleteError if the stream ends too early.
+    """
     line_end = stream.find(CRLF, start)
     if line_end < 0:
         raise IncompleteError

@@ -31,7 +31,7 @@ from tests.harness.resp2 import shown
 
 SCRIPTS = Path(__file__).parent.parent / "scripts" / "commands"
 SESSIONS = SCRIPTS.parent / "sessions"
-"""Scripts about the connection, which need a whole node."""
+"""The folder of the scripts that test connection state, and so need a whole node instead of only the handlers."""
 ALWAYS = (0,)
 
 _WORD = re.compile(r'"((?:[^"\\]|\\.)*)"|([^\s"]+)')
@@ -55,7 +55,11 @@ def server_of(path: Path) -> Server:
 
 
 def scripts_in(folder: Path, *, for_their_servers: bool = False) -> list[object]:
-    """Return scripts as pytest parameters. With ``for_their_servers``, those not for Redis 7.0 get mark ``tools``."""
+    """Return the scripts in a folder as pytest parameters.
+
+    Pass ``for_their_servers`` if the test runs each script on the server that it was recorded from. Scripts that need a
+    server other than Redis 7.0 then get the marker ``tools``.
+    """
     return [
         pytest.param(
             path,
@@ -103,7 +107,7 @@ def _reply_after(lines: list[str], number: int) -> list[str]:
 
 
 def possible(steps: list[Step], table: CommandTable) -> list[Step]:
-    """Return the steps whose commands are all implemented."""
+    """Return the steps whose commands are all implemented, and those whose expected reply contains "unknown"."""
     return [step for step in steps if "unknown" in step.expected.lower() or are_there(step.command, table)]
 
 

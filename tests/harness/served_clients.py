@@ -1,6 +1,6 @@
 """Runs the scenarios of scripts/several over TCP, with the clients spread over the given nodes.
 
-Guarantees: a step is in the log before the next one begins, whatever node it was sent to.
+Guarantees: a step's write is in the Raft log before the next step begins, whichever node it was sent to.
 Leaves to the caller: providing nodes that no other test uses, because each scenario begins with FLUSHALL.
 """
 
@@ -16,7 +16,7 @@ from tests.harness.several_clients import replies_in
 PATIENCE_S = 10.0
 """How long an expected reply may take on a busy machine."""
 MOMENT_S = 0.02
-"""A step ends after this time without a reply. A later reply fails the next step."""
+"""How long a step waits for unexpected extra replies. One that arrives later makes the next step fail."""
 
 
 class _Client:

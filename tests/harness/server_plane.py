@@ -76,7 +76,7 @@ class FakeGroup:
         self.all_members = [MemberView("n1", True, "127.0.0.1:6379", "127.0.0.1:7401")]
         self.all_peers: list[PeerView] = []
         self.sightings: dict[str, Sighting] = {}
-        """The cluster as a follower sees it."""
+        """What this node knows about members that are not in ``all_peers``, by name; used to fake a follower's view."""
 
     @property
     def is_master(self) -> bool:
@@ -248,14 +248,14 @@ class FakeService:
         """Ignore the call, because this fake has no subscribers or monitors."""
 
     def digest(self, pending: Pending) -> None:
-        """Scan all keys immediately."""
+        """Compute the DEBUG DIGEST of all keys immediately, and resolve ``pending`` with it."""
         walk, digest = SnapshotWalk(self.machine.databases), DatasetDigest(self.machine.context.clock.stamp_ms)
         while (chunk := walk.next_slice(1000)) is not None:
             digest.add(chunk)
         pending.resolve(Status(shown(digest.total())))
 
     def catch_up(self) -> Pending:
-        """Return a wait that is already resolved, because the fake node never lags."""
+        """Return a ``Pending`` that is already resolved, because the fake node never lags behind the leader."""
         pending = Pending()
         pending.resolve(None)
         return pending
@@ -272,7 +272,7 @@ class FakeService:
 
 
 def words_of(line: str) -> Args:
-    """Return a command written as blank-separated words; ``""`` is an empty one."""
+    """Split a line at spaces into a command's arguments; the word ``""`` stands for an empty argument."""
     return [b"" if word == '""' else word.encode() for word in line.split()]
 
 
@@ -307,7 +307,7 @@ class Caller:
         return reply
 
     def say(self, line: str) -> Reply | Pending:
-        """Run one command written as blank-separated words; ``""`` is an empty one."""
+        """Run one command written as space-separated words; the word ``""`` stands for an empty argument."""
         return self.run(words_of(line))
 
     def text(self, line: str) -> str:

@@ -16,7 +16,8 @@ Replies are written by RESP type: ``"text"`` bulk string, ``OK`` simple string, 
 array, and ``$-1`` and ``*-1`` for the two nulls. RESP3 adds ``_`` null, ``,1.5`` double, ``#t`` boolean, ``="txt:…"``
 verbatim string, ``{…}`` map, ``~[…]`` set and ``>[…]`` push.
 
-A step with an unimplemented command is skipped. If its scenario also has a blocking command, all of it is skipped.
+A step with an unimplemented command is skipped. If its scenario also has a blocking command, the whole scenario is
+skipped, because the skipped step might be the one that unblocks a client.
 """
 
 from __future__ import annotations
@@ -57,10 +58,10 @@ class Place(Protocol):
         """Begin a scenario."""
 
     def send(self, client: str, command: list[bytes]) -> None:
-        """Send a command; a client of a new name connects first."""
+        """Send a command as the named client, and connect that client first if the name is new."""
 
     def id_of(self, client: str) -> int:
-        """Return the id of a client; one of a new name connects first."""
+        """Return the CLIENT ID of the named client, and connect that client first if the name is new."""
 
     def close(self, client: str) -> None:
         """Close a connection."""

@@ -1,7 +1,7 @@
 """A cluster with shards as real processes on 127.0.0.1. Each shard is a ``ClusterProcesses`` with a cluster port.
 
 Guarantees: leaving the context leaves no process behind; every wait has a timeout.
-Leaves to the caller: asserting.
+Leaves to the caller: checking the results.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ class ShardProcesses:
         return self.folder / f"shard-{number}"
 
     def start(self, *numbers: int) -> None:
-        """Start shards, and wait until they are ready. Any but shard 0 needs ``prepare`` first, and owns no slot."""
+        """Start shards, and wait until they are ready.
+
+        Call ``prepare`` before starting any shard other than 0. Such a shard owns no slots until a rebalance.
+        """
         for number in numbers:
             options = self._options
             if number:
@@ -103,7 +106,8 @@ class ShardProcesses:
     def rebalance(self, shards: int) -> None:
         """Spread the slots over shards 0 to ``shards - 1``, and wait until all their nodes show the same map."""
         self.shard_ctl("rebalance", "--shards", str(shards))
-        # A shard refuses FLUSHALL and FUNCTION until its own copy of the rebalancing plan is marked as done.
+        # Wait until each node's copy of the rebalancing plan is marked as done, because until then its shard refuses
+        # FLUSHALL and FUNCTION.
         goal_version = self._listed(self.nodes()[0])["goal_version"]
         for node in [node for number in range(shards) for node in self[number].running()]:
             self[0].until(partial(self._is_done_at, node, goal_version), "every copy of the plan to be done")
@@ -153,7 +157,10 @@ class ShardProcesses:
 
 
 def wait_for_cluster_port(node: ClusterNode) -> None:
-    """Wait until the cluster port listens, and record its address. On shard 0 that requires ``prepare``."""
+    """Wait until the node listens on its Redis Cluster port, and record that address.
+
+    A node of shard 0 opens the port only after ``ShardProcesses.prepare``.
+    """
     deadline = time.monotonic() + TIMEOUT_S
     while "cluster" not in node.addresses:
         assert time.monotonic() < deadline, "the cluster port does not listen; is the cluster prepared?"

@@ -21,7 +21,7 @@ ACKNOWLEDGED: Final = 10
 
 
 class Storm:
-    """The current faults of a cluster that never gets time to recover fully."""
+    """Starts and ends random faults in a cluster, without waiting for all nodes to be healthy in between."""
 
     def __init__(self, trial: Trial, kinds: Mapping[str, Fault], random: Random) -> None:
         self.faults = 0

@@ -86,7 +86,7 @@ JOB_PATHS: Final = {
         "tests/system/test_shard_clients.py",
     ),
 }
-"""The tests that the job ``server`` leaves to another job, unless `make test` runs them."""
+"""The test paths of the CI jobs other than ``server``. Tests in these paths that `make test` runs stay in ``basic``."""
 PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
 
 MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
@@ -108,7 +108,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None
 
 
-@pytest.hookimpl(tryfirst=True)  # Before `-m` looks at the markers.
+@pytest.hookimpl(tryfirst=True)  # The markers must be added before `-m` selects tests by them.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         for marker, paths in MARKED_PATHS.items():

@@ -21,7 +21,7 @@ SERVER_NAME: Final = "redan.test"
 
 
 class Certificates:
-    """Good and bad certificates; each can serve a node or a client."""
+    """A CA, and valid, expired and untrusted certificates. Each works as a server or as a client certificate."""
 
     def __init__(self, folder: Path) -> None:
         self.ca = authority(folder, "ca")
@@ -53,7 +53,10 @@ def add_user(node: NodeProcess, name: str = USER, *limits: str) -> None:
 
 @contextmanager
 def tls_nodes(folder: Path, made: Certificates) -> Iterator[dict[str, NodeProcess]]:
-    """Run separate nodes with USER and the user `reader`. Only `mutual` asks for a client certificate."""
+    """Run four standalone TLS nodes, and yield them by name. Each has the users USER and `reader`.
+
+    Only the node `mutual` requires a client certificate.
+    """
     options = {
         "mutual": tls_options(made.good),
         "open": tls_options(made.good, "no"),

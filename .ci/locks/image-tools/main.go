@@ -1,5 +1,6 @@
-// Compose-config prints a compose file as JSON, the way Docker Compose reads it: with its own library, interpolation
-// and defaults. Exit code 1 and a line on stderr for a file that Docker Compose would refuse.
+// Compose-config prints a compose file as JSON, the way Docker Compose reads it: it uses Compose's own library, which
+// interpolates variables and fills in defaults. If Docker Compose would reject the file, it prints the error to stderr
+// and exits with code 1.
 package main
 
 import (

@@ -1,4 +1,5 @@
-{{- /* Takes .Values.backup or .Values.restore. Returns the S3 URL, or a subfolder: a volume may hold lost+found. */ -}}
+{{- /* Returns where backups are stored. Takes .Values.backup or .Values.restore. The result is the S3 URL if one is
+set, and otherwise a subfolder of the backup volume, because the volume's root may contain lost+found. */ -}}
 {{- define "redan.backupTarget" -}}
 {{- if and (not .s3.url) (or .s3.endpoint .s3.region .s3.existingSecret) -}}
 {{- fail "s3.endpoint, s3.region and s3.existingSecret need s3.url" -}}
@@ -8,7 +9,7 @@
 {{- .s3.url | default "/backup/redan" | quote -}}
 {{- end -}}
 
-{{- /* Takes the values `backup.s3` or `restore.s3`. */ -}}
+{{- /* Renders the environment variables for access to S3. Takes .Values.backup.s3 or .Values.restore.s3. */ -}}
 {{- define "redan.s3Env" -}}
 {{- with .endpoint }}
 - name: AWS_ENDPOINT_URL
@@ -29,8 +30,8 @@
 {{- end }}
 {{- end -}}
 
-{{- /* Init container that restores a backup into an empty volume. It requires replicaCount=1: with other nodes running,
-a pod that lost its volume would restore and start a second cluster. */ -}}
+{{- /* Init container that restores a backup into an empty volume. It requires replicaCount=1: in a larger cluster, a
+pod that lost its volume would restore the backup and start a second cluster instead of rejoining its peers. */ -}}
 {{- define "redan.restoreContainer" -}}
 {{- $restore := .Values.restore -}}
 {{- if ne (int .Values.replicaCount) 1 -}}

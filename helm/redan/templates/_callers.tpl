@@ -1,6 +1,7 @@
-{{- /* Arguments, variables and volumes for containers that connect to the nodes: hooks, jobs, and `redan ctl` in a
-node's pod. They use TLS only with clientTls.only, because before that some pods may not serve TLS yet. Each list may be
-empty. */ -}}
+{{- /* Arguments, environment variables and volumes for "callers", the containers that connect to the nodes as clients:
+hooks, jobs, and `redan ctl` in a node's pod. Callers use TLS only if clientTls.only is set, because while TLS is still
+being rolled out, some pods may not serve it yet. The templates for variables, mounts and volumes may render
+nothing. */ -}}
 
 {{- define "redan.callerPort" -}}
 {{- .Values.clientTls.only | ternary 7443 7400 -}}
@@ -80,8 +81,8 @@ empty. */ -}}
 {{- end }}
 {{- end -}}
 
-{{- /* The env, volumeMounts and volumes that end the spec of a client pod with one container. Include it at the
-indentation of `containers`. */ -}}
+{{- /* Renders the end of the spec of a caller's pod that has one container: the container's env and volumeMounts, then
+the pod's volumes. Include it at the indentation of `containers`. */ -}}
 {{- define "redan.callerAccess" -}}
 {{- with include "redan.callerEnv" . }}
     env:

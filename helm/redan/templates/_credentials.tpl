@@ -1,8 +1,10 @@
-{{- /* The credentials with which a node authenticates to its peers, and those it also accepts during a rotation. The check
-before an upgrade gets them too, to try them on the running nodes. The password itself is in redan.callerVolumes. */ -}}
+{{- /* The credentials with which a node authenticates to its peers, and the alternate credentials that it also accepts
+during a rotation. The pre-upgrade check (upgrade.yaml) mounts them too, to test that the running nodes accept them. The
+volume with the main password is defined in redan.callerVolumes instead. */ -}}
 
-{{- /* Returns a list of Secret volumes. Each item of `files` is [Secret key, file name, environment variable].
-`optional`, if set, names a variable to set to "yes". */ -}}
+{{- /* Returns a YAML list that describes each credential volume: its name, its mount path and its Secret. Each item of
+`files` is [key in the Secret, file name, environment variable that gets the file's path]. `optional`, if not empty, is
+an environment variable to set to "yes", so that the node also accepts peers without this credential. */ -}}
 {{- define "redan.credentials" -}}
 {{- with .Values.auth }}
 {{- if and .enabled .alternateSecret }}
@@ -67,7 +69,9 @@ before an upgrade gets them too, to try them on the running nodes. The password 
 {{- end }}
 {{- end -}}
 
-{{- /* Renders the volumes with credentials. Takes (list CONTEXT MAY-BE-MISSING), which makes their Secrets optional. */ -}}
+{{- /* Renders the pod volumes for redan.credentials. Takes (list CONTEXT MAY-BE-MISSING), where CONTEXT is the chart's
+root context and MAY-BE-MISSING is a boolean. If it is true, the volumes are marked `optional`, so the pod starts even
+if a Secret does not exist. The pre-upgrade check passes true, so that it can run and report the missing Secret. */ -}}
 {{- define "redan.credentialVolumes" -}}
 {{- $mayBeMissing := index . 1 -}}
 {{- range include "redan.credentials" (index . 0) | fromYamlArray }}

@@ -11,8 +11,8 @@ or Secret may depend on them. */ -}}
 {{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.setName" .)) -}}
 {{- end -}}
 
-{{- /* Fails early if volumeClaimTemplates would change. Kubernetes rejects that too, but only after hooks have run and
-other objects have changed. */ -}}
+{{- /* Fails the rendering if an upgrade would change the StatefulSet's volumeClaimTemplates. Kubernetes rejects such a
+change too, but only after Helm has run the hooks and changed other objects. */ -}}
 {{- define "redan.checkVolumes" -}}
 {{- with (include "redan.installed" . | fromYaml).spec -}}
 {{- $wanted := $.Values.persistence -}}

@@ -1,12 +1,16 @@
-{{- /* Names, labels and parts that several objects share. */ -}}
+{{- /* Names, labels and other fragments that several objects share. In the chart's comments, CONTEXT stands for the
+root context (`$`), which a template with several arguments takes as the first item of a list. */ -}}
 
-{{- /* `helm upgrade --reuse-values` uses the old chart's defaults, so newer values are missing. Templates that read
-such values include this first. */ -}}
+{{- /* Fills in missing values from files/defaults.json. `helm upgrade --reuse-values` uses the defaults of the
+installed chart version, so values that were added in later versions are missing. Templates that read such values
+include this one first. */ -}}
 {{- define "redan.addDefaults" -}}
 {{- $_ := merge .Values (.Files.Get "files/defaults.json" | fromJson) -}}
 {{- end -}}
 
-{{- /* 44 characters leave room for "-s31-6", the hash that a StatefulSet adds to labels, and the longest suffix below. */ -}}
+{{- /* The base name of the chart's objects. It is cut to 44 characters so that names derived from it stay within
+Kubernetes' limit of 63. That leaves room for the shard and pod numbers ("-s31-6"), for the revision hash that a
+StatefulSet appends in a pod label, and for the longest suffix, "-first-backup-" plus five characters. */ -}}
 {{- define "redan.fullname" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 44 | trimSuffix "-" -}}
@@ -24,8 +28,8 @@ such values include this first. */ -}}
 {{ include "redan.fullname" . }}-peers
 {{- end -}}
 
-{{- /* Returns "yes" unless podServices.enabled is false. The default is not in redan.addDefaults, because `merge` would
-overwrite false. */ -}}
+{{- /* Returns "yes" unless podServices.enabled is false. redan.addDefaults cannot supply the default of true, because
+`merge` treats false as unset and would overwrite it. */ -}}
 {{- define "redan.podServices" -}}
 {{- if ne (toString (.Values.podServices).enabled) "false" }}yes{{ end -}}
 {{- end -}}

@@ -1,7 +1,9 @@
-{{- /* Every pod of the chart is written by redan.pod, so that the user's values reach all of them.
+{{- /* Renders the `metadata` and `spec` of a pod. Every pod of the chart goes through this template, so that values
+such as podLabels and tolerations apply to all pods.
 
-Takes (list CONTEXT COMPONENT TEXT). COMPONENT is "node" or "task"; TEXT is YAML with the `metadata` and `spec` that are
-particular to this pod. Returns both, completed. Containers get the image and the security context here. */ -}}
+Takes (list CONTEXT COMPONENT TEXT). COMPONENT is "node" for a Redan server, or "task" for a hook or job. TEXT is YAML
+with the `metadata` and `spec` fields that are specific to this pod. The template adds the shared fields, including each
+container's image and security context. */ -}}
 {{- define "redan.pod" -}}
 {{- $context := index . 0 -}}
 {{- $component := index . 1 -}}
@@ -35,7 +37,8 @@ particular to this pod. Returns both, completed. Containers get the image and th
 {{- include "redan.append" (list $container "volumeMounts" "mountPath" $values.extraVolumeMounts) -}}
 {{- end -}}
 
-{{- /* As init containers that keep running, sidecars start first and do not keep a job from completing. */ -}}
+{{- /* Sidecars are rendered as init containers with restartPolicy Always (native sidecars), so that they start before
+the other containers and do not keep a job from completing. */ -}}
 {{- $first := list -}}
 {{- range $values.sidecars -}}
 {{- $defaults := dict "restartPolicy" "Always" "securityContext" (include "redan.containerSecurity" $values | fromYaml) -}}
@@ -46,20 +49,22 @@ particular to this pod. Returns both, completed. Containers get the image and th
 {{- toYaml (dict "metadata" $metadata "spec" $spec) -}}
 {{- end -}}
 
-{{- /* The values for the pods of a component. Takes (list CONTEXT COMPONENT). */ -}}
+{{- /* Returns the values that apply to a component's pods: .Values for nodes, and .Values overridden by .Values.jobs
+for hooks and jobs. Takes (list CONTEXT COMPONENT). */ -}}
 {{- define "redan.podValues" -}}
 {{- $values := toYaml (index . 0).Values | fromYaml -}}
 {{- if eq (index . 1) "node" -}}
 {{- toYaml $values -}}
 {{- else -}}
-{{- /* Anti-affinity keeps nodes apart. With a node on every machine, it would leave no machine for a job. */ -}}
+{{- /* Hooks and jobs do not inherit podAntiAffinity, which is meant to keep Redan nodes on separate machines. If every
+machine already ran a node, the rule would leave no machine for a job. */ -}}
 {{- $_ := set $values "affinity" (omit ($values.affinity | default dict) "podAntiAffinity") -}}
 {{- include "redan.override" (list $values $values.jobs) -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Takes (list MAP CHANGES) and renders MAP with the changes applied. Unlike with `merge`, false and empty values
-count, and nested maps are replaced whole. */ -}}
+{{- /* Takes (list MAP CHANGES) and renders MAP with the entries of CHANGES set in it. Unlike with `merge`, false and
+empty values also override, and a nested map is replaced instead of merged. */ -}}
 {{- define "redan.override" -}}
 {{- $result := deepCopy (index . 0) -}}
 {{- range $name, $value := index . 1 }}{{ $_ := set $result $name $value }}{{ end -}}

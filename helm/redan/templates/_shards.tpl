@@ -1,7 +1,9 @@
-{{- /* Each shard has a StatefulSet and a disruption budget. Shard 0 keeps the names and the selector of a release without
-shards. All share the headless service, so that certificates which were issued for its domain cover new shards too.
+{{- /* Each shard has its own StatefulSet and PodDisruptionBudget. Shard 0 has the same names and selector as a release
+without shards. All shards share one headless Service, so that certificates issued for that Service's domain also cover
+shards that are added later.
 
-A template for one shard gets a copy of the context with the number in `Shard`: set (omit $) "Shard" NUMBER. */ -}}
+A template that renders one shard takes a copy of the root context, with the shard's number in the field `Shard`. The
+copy is made with: set (omit $) "Shard" NUMBER. */ -}}
 
 {{- define "redan.setName" -}}
 {{ include "redan.fullname" . }}{{ with .Shard }}-s{{ . }}{{ end }}
@@ -11,7 +13,8 @@ A template for one shard gets a copy of the context with the number in `Shard`: 
 {{- if gt (int .Values.shards) 1 }}yes{{ end -}}
 {{- end -}}
 
-{{- /* Selector for the nodes of all shards. With one shard it omits redan/role, which pods of older charts lack. */ -}}
+{{- /* Selector for the nodes of all shards. With one shard it does not use the label redan/role, so that it also
+matches pods created by older chart versions, which lack that label. */ -}}
 {{- define "redan.allNodes" -}}
 {{- if include "redan.isSharded" . -}}
 {{ omit (include "redan.selector" (list . "node") | fromYaml) "app.kubernetes.io/component" | toYaml }}
@@ -21,8 +24,9 @@ redan/role: node
 {{- end -}}
 {{- end -}}
 
-{{- /* Returns removeShards, separated by commas. Fails if it names a shard that is kept, because a stale entry could
-later confirm an accidental removal. */ -}}
+{{- /* Returns .Values.removeShards, the shards whose removal the user has confirmed, separated by commas. Fails if the
+list names a shard that this release keeps: left in the values, that entry would also confirm a later, accidental
+reduction of `shards`. */ -}}
 {{- define "redan.removeShards" -}}
 {{- range .Values.removeShards -}}
 {{- if lt (int .) (int $.Values.shards) -}}

@@ -1,5 +1,6 @@
-{{- /* Takes (list VALUES KEY GENERATED-NAME). Returns the name of the Secret for clientTls or peerTls, or nothing if
-that TLS is off. */ -}}
+{{- /* Returns the name of a TLS Secret, or nothing if that kind of TLS is off. Takes (list VALUES KEY GENERATED-NAME),
+where KEY is "clientTls" or "peerTls", and GENERATED-NAME is the name to use if the chart or cert-manager creates the
+Secret. */ -}}
 {{- define "redan.tlsSecret" -}}
 {{- $key := index . 1 -}}
 {{- $tls := index (index . 0) $key -}}
@@ -31,7 +32,8 @@ that TLS is off. */ -}}
 {{- .Values.clientTls.serverName | default (printf "%s.%s.svc.%s" (include "redan.fullname" .) .Release.Namespace .Values.clusterDomain) -}}
 {{- end -}}
 
-{{- /* The names in a generated certificate for clients, with commas. localhost is for kubectl port-forward. */ -}}
+{{- /* Returns the DNS names of the generated server certificate that nodes present to clients, separated by commas.
+localhost is included for kubectl port-forward. */ -}}
 {{- define "redan.certificateNames" -}}
 {{- $names := list (include "redan.serverName" .) "localhost" -}}
 {{- range $service := list (include "redan.fullname" .) (include "redan.admin" .) (include "redan.peers" .) -}}
@@ -49,7 +51,8 @@ secret: {{ $tls.clientSecret | default (eq $tls.issuedBy "certManager" | ternary
 stem: {{ and (eq $tls.issuedBy "selfSigned") (not $tls.clientSecret) | ternary "client" "tls" }}
 {{- end -}}
 
-{{- /* The admin port for a probe. The kubelet verifies no certificate, and probes need no client certificate. */ -}}
+{{- /* Renders the port and scheme of a probe. HTTPS needs no further settings, because the kubelet does not verify the
+node's certificate, and the node requires no client certificate for probes. */ -}}
 {{- define "redan.probePort" -}}
 {{- if .Values.clientTls.only -}}
 port: https-admin

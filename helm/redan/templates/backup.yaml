@@ -42,7 +42,9 @@ spec:
   resources:
     requests:
       storage: {{ $backup.size }}
-{{- /* Most storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that before any hook. */}}
+{{- /* Until the backup claim is bound, run a first backup as a Job. Most storage classes bind a claim only when a pod
+uses it, so `helm --wait` would otherwise wait for the first scheduled backup. The Job cannot be a post-install hook,
+because Helm runs those only after that wait. */}}
 {{- $claim := include "redan.installedObject" (list . "v1" "PersistentVolumeClaim" $name) | fromYaml }}
 {{- if ne (dig "status" "phase" "" $claim) "Bound" }}
 ---

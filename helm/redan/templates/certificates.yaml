@@ -1,6 +1,6 @@
 {{- include "redan.addDefaults" . -}}
-{{- /* Objects of cert-manager. Without an issuerRef, clients and nodes each get a CA of their own, so that the
-certificate of a client never passes for that of a node. */ -}}
+{{- /* The cert-manager Issuers and Certificates. Without an issuerRef, clientTls and peerTls each get a separate CA, so
+that a client's certificate is never accepted as the certificate of a peer node. */ -}}
 
 {{- define "redan.certManagerObject" -}}
 {{- $context := index . 0 -}}

@@ -18,7 +18,8 @@ data:
   {{- end }}
   recover: {{ . | quote }}
   {{- end }}
-{{- /* Pods of earlier chart versions read their settings from this ConfigMap. It stays as it is until they are gone. */}}
+{{- /* Pods created by earlier chart versions read their settings from the "-settings" ConfigMap. If it is installed,
+render it again unchanged, so that Helm does not delete it before all those pods have been replaced. */}}
 {{- $name := printf "%s-settings" (include "redan.fullname" .) }}
 {{- $old := include "redan.installedObject" (list . "v1" "ConfigMap" $name) | fromYaml }}
 {{- $set := include "redan.installed" . | fromYaml }}

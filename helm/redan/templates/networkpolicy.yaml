@@ -32,8 +32,9 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
-    {{- /* The cluster ports 6390 and 6391 are always allowed: `redan ctl shard prepare` opens them and redirects
-    cluster clients there, without a Helm upgrade. */}}
+    {{- /* The Redis Cluster ports 6390 and 6391 (TLS) are allowed even without shards, because `redan ctl shard
+    prepare` opens them and redirects cluster clients to them, and no Helm upgrade updates this policy at that
+    point. */}}
     - ports:
         {{- if $plain }}
         - port: resp

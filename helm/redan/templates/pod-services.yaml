@@ -1,8 +1,11 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.podServices" . }}
-{{- /* One Service per pod, as a stable peer address (peer_alias_domain). A replaced pod gets a new IP address, and DNS
-caches keep the old one for up to 30 s. Services exist for every pod that the schema allows, because nodes look up a new
-member before Helm would create its Service, and negative DNS results are cached as long. */}}
+{{- /* One Service per pod gives each node a stable IP address for its peers (see the setting peer_alias_domain). The
+pod's own DNS name is not enough: a replaced pod gets a new IP address, and DNS caches keep the old one for up to 30 s.
+
+Services are created for the maximum of 7 pods per shard, whatever replicaCount is. Otherwise, when the cluster grows,
+nodes could look up a new member before Helm has created its Service, and the negative DNS result would also be cached
+for up to 30 s. */}}
 {{- range $shard := until (int .Values.shards) }}
 {{- $context := set (omit $) "Shard" $shard }}
 {{- range $ordinal := until 7 }}

@@ -1,7 +1,7 @@
 {{- include "redan.addDefaults" . -}}
 {{- if include "redan.secretsToMake" . }}
-{{- /* A password or key that a template generates changes each time the chart is rendered. So a job creates the missing
-secrets before the first pods start, and later runs keep them. */ -}}
+{{- /* A job creates the missing Secrets before the first pods start, and leaves existing ones unchanged. A template
+cannot generate them, because a generated password or key would change each time the chart is rendered. */ -}}
 {{- $name := printf "%s-secrets" (include "redan.fullname" .) }}
 apiVersion: v1
 kind: ServiceAccount
@@ -103,7 +103,8 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* The job's arguments for the secrets that it makes if they are missing; empty if there are none. */}}
+{{- /* Renders one argument of the job for each Secret that it should create if missing. Renders nothing if there is no
+such Secret, and the job is then left out. */}}
 {{- define "redan.secretsToMake" }}
 {{- range $key, $generated := dict "auth" (include "redan.secret" .) "clusterSecret" (include "redan.clusterSecret" .) }}
 {{- $values := index $.Values $key }}

@@ -3,9 +3,10 @@
 apiVersion: v1
 kind: Pod
 {{- include "redan.pod" (list . "task" (print (include "redan.rebalanceHook" .) (include "redan.shardsPod" (list . "rebalance")))) | nindent 0 }}
-{{- /* Job that enables sharding in a new release; an existing one is already prepared, or the pre-upgrade check rejects
-it. It cannot be a hook: `helm --wait` runs post-install hooks only once all pods are ready, and shards other than 0 are
-not ready until this has run. */}}
+{{- /* Job that enables sharding (`redan ctl shard prepare`) in a new release. In an upgrade it has nothing to do,
+because the pre-upgrade check refuses to add shards to a cluster that is not prepared yet. It cannot be a hook: `helm
+--wait` runs post-install hooks only once all pods are ready, and the pods of shards other than 0 do not become ready
+until this job has run. */}}
 {{- $pod := include "redan.pod" (list . "task" (include "redan.shardsPod" (list . "prepare"))) }}
 ---
 apiVersion: batch/v1

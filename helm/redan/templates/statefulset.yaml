@@ -29,7 +29,8 @@ spec:
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ .Values.persistence.retention.whenDeleted }}
-    {{- /* whenScaled=Delete needs confirmDeleteWhenScaled: --reuse-values carries it over from older charts. */}}
+    {{- /* whenScaled=Delete takes effect only with confirmDeleteWhenScaled, because `helm upgrade --reuse-values` can
+    carry Delete over from an older chart version without the user having chosen it. */}}
     whenScaled: {{ if .Values.persistence.retention.confirmDeleteWhenScaled }}{{ .Values.persistence.retention.whenScaled }}{{ else }}Retain{{ end }}
   {{- end }}
   template:

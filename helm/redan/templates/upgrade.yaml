@@ -1,6 +1,6 @@
 {{- include "redan.addDefaults" . -}}
-{{- /* Helm runs the hooks of the target revision, so in an upgrade or a rollback this pod sees the values that are
-about to be applied. */ -}}
+{{- /* The first pod is the check before an upgrade or rollback, and the second is the check before an install. Helm
+runs the hooks of the target revision, so the first pod sees the values that are about to be applied. */ -}}
 apiVersion: v1
 kind: Pod
 {{- include "redan.pod" (list . "task" (include "redan.checkPod" .)) | nindent 0 }}
@@ -15,7 +15,7 @@ metadata:
   {{- include "redan.hookMetadata" (list . "check" "pre-upgrade,pre-rollback") | nindent 2 }}
 spec:
   restartPolicy: Never
-  {{- /* Draining a shard takes as long as its data needs. */}}
+  {{- /* When shards are removed, this pod first moves their data to the remaining shards, so allow it a whole day. */}}
   activeDeadlineSeconds: {{ empty .Values.removeShards | ternary 300 86400 }}
   # Argo CD runs this hook at the first sync too, when the chart's own account and certificates do not exist yet.
   serviceAccountName: default
@@ -71,8 +71,9 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* Validates the settings before an install. Invalid ones would crash every pod, and a rolling update could not fix
-that, because no pod becomes ready without a majority. */}}
+{{- /* Validates the settings before an install. Invalid settings would crash every pod, and a later upgrade could not
+repair that: a rolling update waits for the first replaced pod to become ready, which needs a majority of the nodes to
+be running. */}}
 {{- define "redan.installPod" }}
 metadata:
   {{- include "redan.hookMetadata" (list . "install" "pre-install") | nindent 2 }}
