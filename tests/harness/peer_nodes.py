@@ -265,7 +265,7 @@ class Proxy:
         self._tasks: set[asyncio.Task[None]] = set()
         self.bytes_relayed = 0
         self.cut_after_bytes: int | None = None
-        """After this many relayed bytes in total, every connection is cut and this is reset to None."""
+        """When ``bytes_relayed`` reaches this limit, all connections are cut and the limit is reset to None."""
         self.connections = 0
 
     async def __aenter__(self) -> Self:

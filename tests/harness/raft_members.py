@@ -106,7 +106,7 @@ class Disk:
         return RaftLog(self.last_index, runs[-1][1], snapshot.last_index, committed=committed, runs=runs)
 
     base_term = 0
-    """The term of the entry before ``first_index``; used if the snapshot does not end at that entry."""
+    """The term of the entry before ``first_index``. If the snapshot ends there, ``log`` uses its term instead."""
 
     def compact(self, index: int) -> None:
         """Delete entries up to ``index``, which the snapshot covers."""

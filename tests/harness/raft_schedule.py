@@ -94,7 +94,7 @@ class Schedule:
         self.check_majority(member, entry)
 
     def was_restored(self, snapshot: InstallSnapshot) -> None:
-        """Check that a snapshot ends with a committed entry."""
+        """Check that a snapshot's last term is that of the committed entry at its last index, if that is known."""
         known = self.committed.get(snapshot.last_index)
         assert known is None or known.term == snapshot.last_term
 

@@ -101,7 +101,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """In the CI jobs of JOB_PATHS, collect only that job's files: importing the rest takes many seconds."""
+    """If ``--part`` names a job in JOB_PATHS, collect only that job's files; importing the rest takes many seconds."""
     paths = JOB_PATHS.get(config.getoption("part"))
     if paths and collection_path.is_file():
         return not collection_path.relative_to(config.rootpath).as_posix().startswith(paths) or None
