@@ -14,7 +14,7 @@ from struct import Struct
 from typing import Any, Final, Self
 
 from kvservice.structures.fallback_lists import List, SharedList
-from kvservice.structures.runs import ALL, FULL, ROWS, Packed, Runs, crc
+from kvservice.structures.runs import ALL, FULL, ROWS, Packed, Runs, crc, free_parts
 
 __all__ = ["Hash", "List", "Set", "SharedList", "SortedSet"]
 
@@ -130,10 +130,7 @@ class Table(Packed):
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped collection; return whether more is left."""
-        if len(self.places) > 1:
-            del self.places[-max(1, blocks // PARTS) :]
-            return True
-        return self.rows.free(blocks)
+        return free_parts(self.places, blocks) or self.rows.free(blocks)
 
 
 class Hash(Table):

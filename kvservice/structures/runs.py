@@ -6,6 +6,8 @@ may change it in place. Copying a million members therefore copies two thousand 
 
 from __future__ import annotations
 
+from collections.abc import Sequence, Sized
+from sys import getrefcount
 from typing import Final, Generic, TypeVar
 
 import google_crc32c
@@ -20,11 +22,33 @@ EMPTY_BYTES: Final = 600
 """What an empty collection costs."""
 
 Item = TypeVar("Item")
+Part = TypeVar("Part", bound=Sized)
 
 
 def crc(text: bytes) -> int:
     """Return the CRC-32C of a text."""
     return int(google_crc32c.value(text))
+
+
+def _references_to_last(parts: Sequence[object]) -> int:
+    return getrefcount(parts[-1])
+
+
+_UNSHARED: Final = _references_to_last([object()])
+"""The count for a part that only its list refers to. It is measured, because it depends on the version of Python."""
+
+
+def free_parts(parts: list[Part], blocks: int) -> bool:
+    """Free the equivalent of ``blocks`` compiled blocks from the end of a list of parts; return whether more is left.
+
+    A part that a copy shares does not count, because dropping it frees nothing.
+    """
+    items = max(1, blocks * ROWS)
+    while parts and items > 0:
+        if _references_to_last(parts) <= _UNSHARED:
+            items -= len(parts[-1])
+        parts.pop()
+    return bool(parts)
 
 
 class Run(list[Item]):
@@ -103,8 +127,7 @@ class Runs(Generic[Item]):
 
     def free(self, count: int) -> bool:
         """Free the equivalent of ``count`` compiled blocks; return whether more is left."""
-        del self.runs[-max(1, count * ROWS // FULL) :]
-        return bool(self.runs)
+        return free_parts(self.runs, count)
 
 
 class Packed:

@@ -142,6 +142,8 @@ def test_a_changed_copy_takes_little_memory_and_its_original_is_freed_in_one_cal
     if Hash is not fallback.Hash:
         # A reference for each block would take 25,000 bytes for the list, and more for the others.
         assert allocated < (24_000 if kind in (Set, SortedSet, Stream) else 12_000)
+    # The fallback of a stream copies its lists of blocks.
+    if Hash is not fallback.Hash or kind is not Stream:
         assert not value.free(1000)
     assert len(copy.items()) == len(copy) >= 200_000
 

@@ -30,7 +30,7 @@ from tests.kvservice.fake_node import START_MS, Bench, resp
 
 AT_THE_SPEED_OF_C = "It goes through strings or blocks at the speed of C: 3 to 110 ms for a million elements."
 OF_THE_NODE = "It goes through scripts, functions or channels, which are no collection."
-OF_A_SCRIPT = "Lua runs in a process of its own, and the commands that it calls pause."
+OF_A_SCRIPT = "A script is suspended between slices, and the commands that it calls pause."
 AS_ITS_POP = "It is the pop without waiting."
 IN_ONE_PIECE = {
     **dict.fromkeys(["getrange", "substr", "setrange", "bitcount", "bitpos", "bitop", "bitfield"], AT_THE_SPEED_OF_C),
