@@ -42,6 +42,15 @@ CACHERS: Final = 3
 STREAM_WORKERS_AT: Final = frozenset({56, 66, 86})
 """Of ``seed % 100``."""
 STREAM_WORKERS: Final = 3
+CONSUMERS_AT: Final = frozenset({34, 42, 44, 46, 54, 62, 74, 82})
+"""Of ``seed % 100``; no other clients of these runs block."""
+CONSUMERS: Final = 3
+PUBLISHERS_AT: Final = frozenset({40, 41, 52, 55, 60, 81})
+"""Of ``seed % 100``."""
+PUBLISHERS: Final = 2
+WATCHERS_AT: Final = frozenset({45, 47, 51, 70, 78, 90})
+"""Of ``seed % 100``."""
+WATCHERS: Final = 3
 MIXERS_AT: Final = frozenset({1, 3, 5, 7, 9})
 MIXERS: Final = 3
 EVICTION_AT: Final = frozenset({3, 9})
@@ -73,14 +82,17 @@ def extra_clients(
     has_swappers = conditions == ANY and seed % 100 in SWAPPERS_AT
     has_cachers = conditions == ANY and seed % 100 in CACHERS_AT
     has_stream_workers = conditions == ANY and seed % 100 in STREAM_WORKERS_AT
+    has_consumers = conditions == ANY and seed % 100 in CONSUMERS_AT
+    has_publishers = conditions == ANY and seed % 100 in PUBLISHERS_AT
+    has_watchers = conditions == ANY and seed % 100 in WATCHERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
     has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
     has_field_clients = conditions == ANY and seed % SEEDS in FIELD_CLIENTS_AT
     return [
         *queue_clients(conditions.takers, *of_run),
-        *messaging_clients(conditions.publishers, *of_run),
-        *consumer_clients(conditions.consumers, *of_run),
-        *watching_clients(conditions.watchers, *of_run),
+        *messaging_clients(PUBLISHERS if has_publishers else conditions.publishers, *of_run),
+        *consumer_clients(CONSUMERS if has_consumers else conditions.consumers, *of_run),
+        *watching_clients(WATCHERS if has_watchers else conditions.watchers, *of_run),
         *locking_clients(LOCKERS if has_lockers else conditions.lockers, *of_run),
         *range_clients(RANGERS if has_rangers else conditions.rangers, *of_run),
         *swapping_clients(SWAPPERS if has_swappers else conditions.swappers, *of_run),
