@@ -49,6 +49,7 @@ from kvservice.observability.loop_meter import LoopMeter
 from kvservice.observability.stats import Stats
 from kvservice.process import gc_policy, systemd
 from kvservice.process.defects import watch_loop
+from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
 from kvservice.process.planes import Planes
@@ -81,7 +82,7 @@ def run(config: Config) -> int:
     allocator.fix_thresholds()
     configure(node=config.name, level=config.log_level, form=config.log_format)
     try:
-        return uvloop.run(Server(config).serve())
+        return uvloop.run(Server(config).serve(), loop_factory=EventLoop)
     except StorageError as error:
         log.error(Event.DATA_DIRECTORY_REFUSED, error=str(error))
         return EXIT_STORAGE

@@ -137,8 +137,8 @@ DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
 class Expected(NamedTuple):
     """How the simulator finds a bug."""
 
-    violation: str
-    """The start of the reason for which the run fails."""
+    violation: str | tuple[str, ...]
+    """The start of the reason for which the run fails; several if that depends on the compiled modules."""
     conditions: Conditions = ANY
     """Conditions under which the bug shows soon. Any run may show it, but not within the time that a test has."""
     seed: int = 0
@@ -223,7 +223,7 @@ EXPECTED: Final = {
     "repeats writes of unknown outcome": Expected(
         "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=40
     ),
-    "applies a transaction in part": Expected("equal states", TRANSACTIONS),
+    "applies a transaction in part": Expected(("equal states", "linearizability"), TRANSACTIONS),
     "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
     "gives scripts a clock of their own": Expected("time of scripts", SCRIPTS),
     "runs transactions whose keys changed": Expected("linearizability", TRANSACTIONS),

@@ -8,11 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
+from kvservice.structures import SortedSet, fallback
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 
 SIZE = 30_000
 KEYS = [b"m%d" % number for number in range(120_000)]
 NAMES = KEYS[:SIZE]
+COPIES = 3 if SortedSet is fallback.SortedSet else 20
+"""The number of sets in a union that takes about a second."""
 OPTIONS = ("--election-timeout-ms", "2000", "--enable-debug-command", "yes")
 """On a machine that is busy with other tests, a shorter time-out would end a leadership for no fault of the command."""
 
@@ -46,14 +49,16 @@ def test_others_write_while_a_union_is_made(node: ClusterNode) -> None:
     between = 0
     with ThreadPoolExecutor(1) as pool:
         # The write before it is answered when the union has begun.
-        pipeline = asking.pipeline(transaction=False).set("begun", 1).zunionstore("to", ["zset"] * 20).delete("begun")
+        pipeline = (
+            asking.pipeline(transaction=False).set("begun", 1).zunionstore("to", ["zset"] * COPIES).delete("begun")
+        )
         replies = pool.submit(pipeline.execute)
         while not replies.done():
             _, has_begun, has_ended = other.pipeline().incr("count").exists("begun").exists("to").execute()
             between += has_begun and not has_ended
     assert replies.result() == [True, SIZE, 1]
     assert between >= 3
-    assert other.zscore("to", "m7") == 140
+    assert other.zscore("to", "m7") == 7 * COPIES
 
 
 def test_very_many_keys_come_and_go_at_once(node: ClusterNode) -> None:
