@@ -113,6 +113,12 @@ KNOWN_DIFFERENCES = [
         lambda command, ours, theirs: (ours, theirs) in STREAM_ERRORS,
     ),
     Difference(
+        "7.4 has XREAD with the id +",
+        lambda command, ours, theirs: (
+            command[0].upper() == b"XREAD" and b"+" in command and theirs.startswith(b"-ERR Invalid stream ID")
+        ),
+    ),
+    Difference(
         "what was deleted from a stream stays in the payload of Redis",
         lambda command, ours, theirs: (
             command[0].upper() == b"DUMP"
@@ -218,6 +224,14 @@ def with_questions(conversation: list[list[bytes]]) -> list[list[bytes]]:
         commands += consumers_named_by(command)
         if command[0].upper() == b"DBSIZE":
             commands.append([b"EXISTS", *KEYS])
+        if command[0].upper() in (b"SORT", b"SORT_RO"):
+            # In Redis 7.0, SORT fails if an earlier command has left errno at ERANGE. Parsing a cursor resets errno.
+            commands.append([b"HSCAN", b"no such key", b"0"])
+            words = [word.upper() for word in command]
+            if {b"BY", b"ALPHA"} <= {*words} and words[-2:-1] == [b"STORE"]:
+                # Members with equal weights keep the order of a hash table, so compare the reply, not a stored list.
+                commands.append(command[:-2])
+                continue
         commands.append(command)
     for database in DATABASES:
         commands += [[b"SELECT", b"%d" % database], [b"KEYS", b"*"], [b"EXISTS", *KEYS], [b"DBSIZE"]]
