@@ -70,7 +70,8 @@ async def test_callers_of_one_turn_give_up_one_by_one() -> None:
             client.kv.Set(kv_pb2.SetRequest(key=name.encode(), value=b"v"), timeout=seconds)
             for name, seconds in zip(names, (4, None, 600, 5), strict=True)
         )
-        await until(lambda: node.replica.forwarder.calls_pending > 0)
+        # A call that is cancelled before the node has received it is not counted.
+        await until(lambda: node.replica.forwarder.calls_pending > 0 and node.api.gate.running == len(names))
         gone.cancel()
         assert [(await failure_of(call)).outcome for call in (hasty, late)] == ["not_applied"] * 2
         lead_again(node)
