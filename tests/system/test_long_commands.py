@@ -15,7 +15,7 @@ SIZE = 30_000
 KEYS = [b"m%d" % number for number in range(120_000)]
 NAMES = KEYS[:SIZE]
 COPIES = 3 if SortedSet is fallback.SortedSet else 20
-"""The number of sets in a union that takes about a second."""
+"""The number of sets in the long union. It is lower for the Python fallback, which is much slower."""
 OPTIONS = ("--election-timeout-ms", "2000", "--enable-debug-command", "yes")
 """On a machine that is busy with other tests, a shorter time-out would end a leadership for no fault of the command."""
 
