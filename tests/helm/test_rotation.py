@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from helm.redan.files import check_credentials, make_secret, prepare
+from kvservice.gateway.gate import is_built
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import manifests, one, pod_spec_of
 from tests.released.programs import released_program
@@ -54,7 +55,8 @@ STEPS = {
         "clusterSecret.enabled=false": "new values of clusterSecret",
         "clusterSecret.optional=true": "",
         TLS: "new values of peerTls",
-        f"{TLS},peerTls.optional=true": "",
+        # The check runs in this process, and refuses what a node with the same modules could not start with.
+        f"{TLS},peerTls.optional=true": "" if is_built() else "without the compiled modules",
         "peerTls.issuedBy=certManager,fullnameOverride=unissued,auth.existingSecret=keys-redan-auth": "has not issued",
     },
     f"auth.alternateSecret=password2,clusterSecret.alternateSecret=cluster2,{TLS},peerTls.alternateSecret=tls2": {
