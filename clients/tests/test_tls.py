@@ -15,6 +15,7 @@ import pytest
 
 from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks
 from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
+from kvservice.grpc.front_server import is_built
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
@@ -66,11 +67,13 @@ class Case(NamedTuple):
 
 TURNED_AWAY: Final = "certificate|alert|reset|closed|pipe|EOF|Unwrap failed"
 """A client that is already writing may find the connection closed before it reads the node's alert."""
+NO_ALERT: Final = "" if is_built() else "|Failed to connect"
+"""Without the compiled modules, grpcio's server closes the connection with no alert. grpc-js then names no cause."""
 REFUSED: Final = {
     "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),
     "expired node": Case("expired", says="expired"),
     "other name": Case("named", says="hostname|mismatch|IP SANs|alternative names|not valid for name"),
-    "no certificate": Case(shows="", says=TURNED_AWAY),
+    "no certificate": Case(shows="", says=TURNED_AWAY + NO_ALERT),
     "wrong password": Case(password="wrong", says="invalid username-password"),
     "no right": Case(user="reader", says="no permissions"),
 }
