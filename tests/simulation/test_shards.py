@@ -102,6 +102,7 @@ def test_scripts_functions_and_listings_survive_moves_an_upgrade_and_an_adoption
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(900)  # A seed with many bursts needs over two minutes of a processor.
 @pytest.mark.parametrize("seed", range(40))
 def test_nothing_goes_wrong_with_shards_whatever_fails(seed):
     report = simulate(seed, 120.0, Conditions(shards=3))
