@@ -12,7 +12,7 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
 from replication.core import follower
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import EXPECTED, PLANTED_BUGS, catch, line_of
+from tests.simulation.planted_bugs import EXPECTED, FIRST_WIDE_SEED, ONLY_WHERE, PLANTED_BUGS, catch, line_of
 
 SEEDS_MAX = 60
 SECONDS = 30.0
@@ -66,3 +66,5 @@ def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
 def test_every_planted_bug_declares_the_violation_that_it_causes() -> None:
     assert len(PLANTED_BUGS) >= 25
     assert {name for name, expected in EXPECTED.items() if expected.violation} == set(PLANTED_BUGS)
+    assert PLANTED_BUGS.keys() >= ONLY_WHERE
+    assert FIRST_WIDE_SEED.keys() <= PLANTED_BUGS.keys() - ONLY_WHERE
