@@ -87,9 +87,8 @@ async def test_a_broken_stream_goes_on_where_the_file_ends(tmp_path: Path) -> No
         await n1.sender.send("n2", proxy.address, wanted())
         assert received(n2) == sent
         assert proxy.connections == 2
-        # What was on its way when the stream broke is sent twice: of the receiver's, at most the chunk in its hands.
-        assert n1.sender.bytes_sent < size * 3 // 2, "or it began again"
-        assert len(sent) <= n2.receiver.bytes_received < len(sent) + 2 * CHUNK_BYTES
+        # Count at the receiver. The sender also repeats what the socket buffers held, which can be half of the file.
+        assert len(sent) <= n2.receiver.bytes_received < len(sent) + 2 * CHUNK_BYTES, "the transfer began again"
 
 
 async def test_a_purge_in_the_middle_takes_the_name_and_not_the_bytes(tmp_path: Path) -> None:
