@@ -10,14 +10,16 @@ the first version that can. A cluster uses it only once every member has announc
    before this level replay as they did then.
 4. The number of databases as replicated state, pops that are offered to another shard, the scripts in every parcel,
    long strings in pieces in snapshots and parcels, and further corrections.
+5. Further corrections.
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-NEWEST_LEVEL: Final = 4
+NEWEST_LEVEL: Final = 5
 """What this version can read."""
 LEVEL_3: Final = 3
 LEVEL_4: Final = 4
+LEVEL_5: Final = 5
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""
