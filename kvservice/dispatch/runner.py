@@ -24,6 +24,7 @@ from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.errors import OutcomeUnknownError
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
 from kvservice.protocol.long_reply import LongReply
@@ -188,7 +189,11 @@ class Runner:
 
     def begin_long(self, call: Call) -> bool:
         """Start a pending call in slices if it is a long read; return whether it is one."""
-        return self.long_reads.begin(call, self._time_for(call.session))
+        try:
+            return self.long_reads.begin(call, self._time_for(call.session))
+        except TimestampNeeded:
+            self._router.wait_for_time(call)
+            return True
 
     # -- applying -----------------------------------------------------------------------------------------------------
 
@@ -235,6 +240,9 @@ class Runner:
             if type(call) is not Call:
                 self.running = None
                 released += self.command_batches.apply(call)  # type: ignore[arg-type]
+                continue
+            # A long read that has waited for this entry's timestamp must not delay the entries after it.
+            if call.session.lane == NO_LANE and call.session.pending == 1 and self.long_reads.begin(call, 0):
                 continue
             replies = self._run(call) if batch.done is None else batch.done[position]
             session = call.session

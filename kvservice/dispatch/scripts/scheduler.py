@@ -32,6 +32,7 @@ from kvservice.keyspace.pausing import Sliced
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.table import Args
 from kvservice.state_machine.draft import Draft
+from kvservice.state_machine.tables.leases import LeaseTable
 from replication.node import Node
 
 POLL_SECONDS: Final = 0.001
@@ -289,14 +290,14 @@ class ScriptScheduler:
         self._router.send_off(batch)
 
     def _may_have_seen_expiry(self, stamp_ms: int) -> bool:
-        """Return whether a key or field may have expired at a time that the log has not reached."""
+        """Return whether a key, field or lease may have expired at a time that the log has not reached."""
         machine = self._runner.machine
         for database in machine.databases if stamp_ms > machine.clock.stamp_ms else ():
             if database.expiry_count and (due_ms := database.expiry.next_expiry_ms()) and due_ms <= stamp_ms:
                 return True
             if len(database.expiring_hashes) and database.expiring_hashes.range(0, 1)[0][1] <= stamp_ms:
                 return True
-        return False
+        return stamp_ms > machine.clock.stamp_ms and machine.tables.of(LeaseTable).due_ms <= stamp_ms
 
     def _requeue_rest(self, batch: Batch) -> None:
         """Keep in a batch only the commands that have run."""
