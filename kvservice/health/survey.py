@@ -88,10 +88,10 @@ class KeyWalk:
         big, now_ms = [], int(time() * 1000)
         for _, db, key in self._largest:
             database, slot = self._machine.databases[db], slot_of(key)
-            if (size := key_bytes(database, key, now_ms)) is not None:
+            if (size := key_bytes(database, key)) is not None:
                 deadline_ms = database.expiry_times(slot).get(key)
                 kind = type_of(database.values[slot][key]).type_name.decode()
-                big.append(BigKey(db, key, kind, None if deadline_ms is None else deadline_ms - now_ms, size))
+                big.append(BigKey(db, key, kind, None if deadline_ms is None else max(0, deadline_ms - now_ms), size))
         big.sort(key=lambda key: -key.size_bytes)
         prefixes = [Prefix(db, *pair) for db, counts in self._prefixes.items() for pair in counts.most_common(SHOWN)]
         return KeySurvey(int(self._began_s), self.is_complete, self._examined, big, prefixes)

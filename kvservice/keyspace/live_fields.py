@@ -21,12 +21,11 @@ from kvservice.structures.runs import ALL
 class LiveFields:
     """A view of an expiring hash at one moment."""
 
-    __slots__ = ("_now_ms", "_stamp_ms", "stored")
+    __slots__ = ("_clock", "stored")
 
-    def __init__(self, stored: ExpiringHash, stamp_ms: int, now_ms: int) -> None:
+    def __init__(self, stored: ExpiringHash, clock: Clock) -> None:
         self.stored = stored
-        self._stamp_ms = stamp_ms
-        self._now_ms = now_ms
+        self._clock = clock.copy()
 
     def __len__(self) -> int:
         return len(self.stored)
@@ -44,16 +43,12 @@ class LiveFields:
     def has_expired(self, field: bytes) -> bool:
         """Return whether the log has reached a field's deadline. Raise TimestampNeeded."""
         deadline_ms = self.stored.deadlines.get(field)
-        if deadline_ms is None or deadline_ms > self._now_ms:
-            return False
-        if deadline_ms <= self._stamp_ms:
-            return True
-        raise TimestampNeeded
+        return deadline_ms is not None and self._clock.is_expired(int(deadline_ms))
 
     def count_expired(self) -> int:
         """Return how many fields are hidden. Raise TimestampNeeded."""
-        count = self.stored.count_due(self._stamp_ms)
-        if count != self.stored.count_due(self._now_ms):
+        count = self.stored.count_due(self._clock.stamp_ms)
+        if count != self.stored.count_due(self._clock.now_ms):
             raise TimestampNeeded
         return count
 
@@ -72,7 +67,7 @@ class LiveFields:
     def copy(self) -> LiveFields:
         """Return a view of a copy. Raise TimestampNeeded now if any read of it would."""
         self.count_expired()
-        return LiveFields(self.stored.copy(), self._stamp_ms, self._now_ms)
+        return LiveFields(self.stored.copy(), self._clock)
 
     def free(self, blocks: int) -> bool:
         """Free a part of a copy; return whether more is left."""
@@ -83,7 +78,7 @@ def live_fields(stored: ExpiringHash, clock: Clock) -> Hash:
     """Return what a command reads in place of an expiring hash: its plain hash, or ``LiveFields`` if some are due."""
     if (earliest_ms := stored.earliest_ms) is None or earliest_ms > clock.now_ms:
         return stored.fields
-    return cast("Hash", LiveFields(stored, clock.stamp_ms, clock.now_ms))
+    return cast("Hash", LiveFields(stored, clock))
 
 
 def count_live(fields: Hash | LiveFields) -> int:

@@ -27,8 +27,9 @@ class ManyKeys:
 
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx, self._args = ctx, args
+        ctx.db.require_logged_expiries()
         self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
-        self._now_ms = ctx.clock.now_ms
+        self._is_expired = ctx.clock.copy().is_expired
         self._kept: set[int] = set()
         """The slots that were copied because they changed after the read began."""
         self._next = 1
@@ -48,12 +49,12 @@ class ManyKeys:
         """Look up the next keys."""
         self.used = keys = self._args[self._next : self._next + budget_keys]
         self._next += len(keys)
-        values, expires, now_ms = self._values, self._expires, self._now_ms
+        values, expires, is_expired = self._values, self._expires, self._is_expired
         found: list[Value | None] = []
         for key in keys:
             slot = slot_of(key)
             expiries = expires[slot]
-            is_due = expiries is not None and expiries.get(key, now_ms + 1) <= now_ms
+            is_due = expiries is not None and key in expiries and is_expired(expiries[key])
             found.append(None if is_due else values[slot].get(key))
         missing = [key for key, value in zip(keys, found, strict=True) if value is None]
         for key in missing:

@@ -197,8 +197,9 @@ class Listing:
     """KEYS in steps. The reply has the keys that existed at the start."""
 
     def __init__(self, ctx: Context, pattern: bytes) -> None:
+        ctx.db.require_logged_expiries()
         self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
-        self._now_ms = ctx.clock.now_ms
+        self._is_expired = ctx.clock.copy().is_expired
         self._matches = None if pattern == b"*" else matcher(pattern)
         self._slot = 0
         self._early: dict[int, list[bytes]] = {}
@@ -228,16 +229,17 @@ class Listing:
         return list(self._found)
 
     def _matching(self, slot: int) -> list[bytes]:
-        found, expiries, now_ms = list(self._values[slot]), self._expires[slot], self._now_ms
+        found, expiries, is_expired = list(self._values[slot]), self._expires[slot], self._is_expired
         if self._matches is not None:
             found = list(filter(self._matches, found))
-        return [key for key in found if expiries.get(key, now_ms + 1) > now_ms] if expiries else found
+        return [key for key in found if key not in expiries or not is_expired(expiries[key])] if expiries else found
 
 
 class LongScan:
     """SCAN with a large COUNT, run as a series of smaller SCANs."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
+        ctx.db.require_logged_expiries()
         self._ctx, self._db = ctx, ctx.db
         self._cursor = args[1]
         self._left, _pattern, _type_name = options_of(args, 2)

@@ -153,7 +153,7 @@ def _reading_deadlines(unit_ms: int, *, is_relative: bool) -> Run:
         if found is None:
             return [NO_FIELD] * len(names)
         stored, clock = ctx.db.get(args[1]), ctx.clock
-        view = LiveFields(stored if type(stored) is ExpiringHash else ExpiringHash(found), clock.stamp_ms, clock.now_ms)
+        view = LiveFields(stored if type(stored) is ExpiringHash else ExpiringHash(found), clock)
         base_ms = clock.now_ms if is_relative else 0
 
         def time_of(fields: LiveFields, name: bytes) -> int:

@@ -14,7 +14,6 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumping
 from kvservice.commands.generic.objects import references_of
-from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
@@ -36,9 +35,7 @@ command = CommandGroup()
 def position(ctx: Context, _args: Args) -> Reply:
     """Return the index of the last applied entry, once the log's time covers every key that has expired."""
     for database in ctx.databases:
-        due_ms = database.expiry.next_expiry_ms()
-        if due_ms is not None and ctx.clock.stamp_ms < due_ms <= ctx.clock.now_ms:
-            raise TimestampNeeded
+        database.require_logged_expiries()
     return ctx.index
 
 

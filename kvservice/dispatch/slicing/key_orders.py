@@ -40,9 +40,10 @@ class KeyOrders:
         """Save nothing: the index follows the current keys."""
 
     def let_wait(self, call: Call) -> bool:
-        """Queue a call if it needs an index that is not complete; return False if the call can run now."""
-        if call.spec is None or not call.spec.needs_order or len(call.commands) != 1 or self._is_ready(call):
+        """Queue a range read if its index is not complete; return False if it can run now. Raise TimestampNeeded."""
+        if self._is_ready(call):
             return False
+        self._machine.databases[call.db].require_logged_expiries()
         self._waiting.append(call)
         self._update_reader()
         self._start_building()

@@ -17,7 +17,6 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.slicing.key_orders import KeyOrders
 from kvservice.dispatch.slicing.scheduler import SliceScheduler, Task
 from kvservice.errors import RedanError
-from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Walk
 from kvservice.state_machine.call_modes import WALK
@@ -46,22 +45,27 @@ class LongReads:
         self.orders = KeyOrders(machine, self._run, scheduler)
 
     def begin(self, call: Call, wall_clock_ms: int) -> bool:
-        """Take over a call if it is one long read or has to wait for the sorted key index; return whether it was."""
-        if self.orders.let_wait(call):
-            return True
+        """Take over a call if it is one long read or has to wait for the sorted key index; return whether it was.
+
+        Raise TimestampNeeded if the log's time must advance first. The call then begins while that entry is applied.
+        """
         spec = call.spec
-        if spec is None or len(call.commands) != 1 or not spec.may_be_long(call.commands[0]):
+        if spec is None or len(call.commands) != 1 or not (spec.needs_order or spec.may_be_long(call.commands[0])):
             return False
         machine = self._machine
         machine.begin_read(wall_clock_ms)
+        if spec.needs_order:
+            return self.orders.let_wait(call)
         try:
             [walk] = cast("list[Walk | None]", machine.call(machine.select(call.db), spec, call.commands, WALK))
-        except (RedanError, TimestampNeeded):
+        except RedanError:
             return False  # the caller runs the command normally, which raises the same again
         if walk is None:
             return False
         machine.add_reader(walk)
-        self._scheduler.start(self, self._steps(call, walk))
+        # A reply would release the client, whose next commands must not run inside an entry.
+        schedule = self._scheduler.add if machine.context.applying else self._scheduler.start
+        schedule(self, self._steps(call, walk))
         return True
 
     def _run(self, call: Call) -> None:

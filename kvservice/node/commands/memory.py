@@ -14,6 +14,7 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.internal.debug_reads import POSITION
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import EMPTY_SLOT, Database
 from kvservice.keyspace.slots import slot_of
@@ -23,7 +24,7 @@ from kvservice.node.info_sample import Reading, human_size, ratio
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.observability import allocator
-from kvservice.protocol.reply import OK, Reply, Verbatim
+from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
 from kvservice.protocol.table import Args, Plane
 from persistence.portable import resident_bytes
 
@@ -73,17 +74,15 @@ USAGE <key> [SAMPLES <count>]
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
-def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
-    """Return the memory of a key in bytes; None if it does not exist or has expired."""
+def key_bytes(database: Database, key: bytes) -> int | None:
+    """Return the memory of a key in bytes; None if it does not exist or has expired by the log's time."""
+    value = database.peek(key, database.clock.stamp_ms)
+    if value is None:
+        return None
     slot = slot_of(key)
     values = database.values[slot]
-    value = values.get(key)
-    expiries = database.expires[slot]
-    expiry_ms = expiries.get(key) if expiries else None
-    if value is None or (expiry_ms is not None and expiry_ms <= now_ms):
-        return None
     share = sys.getsizeof(values) // len(values)
-    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if expiry_ms is not None else 0)
+    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if key in database.expiry_times(slot) else 0)
 
 
 def _database_overhead(database: Database) -> Reply:
@@ -170,7 +169,7 @@ def stats(call: ServerCall, _args: Args) -> Reply:
 
 
 @command("memory|usage key:0 [SAMPLES=count:integer]", "readonly", keys="RO", since="4.0.0")
-def usage(call: ServerCall, args: Args) -> Reply:
+def usage(call: ServerCall, args: Args) -> Reply | Pending:
     """Returns the bytes that a key and its value use.
 
     The figure includes the key's share of its slot's dict.
@@ -180,5 +179,16 @@ def usage(call: ServerCall, args: Args) -> Reply:
             raise RequestError(SYNTAX_ERROR)
         if integer(args[at + 1]) < 0:
             raise RequestError(SYNTAX_ERROR)
-    database = call.node.machine.databases[call.session.db]
-    return key_bytes(database, args[2], int(time.time() * 1000))
+    database, key = call.node.machine.databases[call.session.db], args[2]
+    size_bytes = key_bytes(database, key)
+    # A script cannot wait, and has a timestamp of its own. Its session counts as being in a transaction.
+    if (
+        size_bytes is None
+        or call.session.transaction is not None
+        or database.peek(key, int(time.time() * 1000)) is not None
+    ):
+        return size_bytes
+    # The key has expired by this node's clock, but only the log can decide that.
+    pending = Pending()
+    call.service.ask(database.index, [[POSITION]], lambda _replies: pending.resolve(key_bytes(database, key)))
+    return pending

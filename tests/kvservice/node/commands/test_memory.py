@@ -39,6 +39,7 @@ def test_usage_of_a_key_whose_time_has_come_is_null() -> None:
     database = caller.node.machine.databases[0]
     database.set(b"key", b"value")
     database.set_expiry(b"key", 1)
+    database.clock.stamp_ms = 1
     assert caller.say("MEMORY USAGE key") is None
 
 

@@ -1,0 +1,103 @@
+"""A read reports a key or field as expired only once the log has reached that time, and never reports it as live later.
+
+Until then, an entry with an earlier timestamp may still make it persistent: that of a running script, or of a new
+leader with a slower clock.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.generic.scan import AT_ONCE_KEYS
+from kvservice.commands.internal.key_ranges import RANGE
+from kvservice.keyspace.database import TimestampNeeded
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp2
+from kvservice.protocol.reply import OK
+from kvservice.protocol.table import MANY_ARGUMENTS
+from kvservice.state_machine.context import LONG_ELEMENTS
+from tests.harness.inprocess import InProcess
+from tests.kvservice.commands.declared_keys import SPECS, calls_of, stores_before
+from tests.kvservice.fake_node import START_MS, Bench
+
+EXPIRY_MS = START_MS + 100
+OTHERS = " none" * max(MANY_ARGUMENTS, LONG_ELEMENTS)
+SLICED_READS = {
+    "keys": ("KEYS k?", []),
+    "scan": ("SCAN 0 MATCH k? COUNT 100000", [b"0", []]),
+    "mget": ("MGET kk" + OTHERS, [None] * (OTHERS.count(" ") + 1)),
+    "exists": ("EXISTS kk" + OTHERS, 0),
+    "touch": ("TOUCH kk" + OTHERS, 0),
+    "redan.range": (f"{RANGE.decode()} k l 10 KEYS UP", [None]),
+}
+OTHER_READS = {"dump": ("DUMP kk", None), "memory|usage": ("MEMORY USAGE kk", None)}
+"""Each read with its reply once ``kk`` has expired."""
+
+
+def reply_at(node: InProcess, call, stamp_ms: int, now_ms: int) -> bytes:
+    node.clock.stamp_ms, node.clock.now_ms = stamp_ms, now_ms
+    node.context.begin_entry(1)
+    return encode_resp2([node.run(*call)])
+
+
+@pytest.mark.parametrize("spec", [spec for spec in SPECS if not spec.is_write], ids=lambda spec: spec.name)
+def test_a_read_whose_reply_depends_on_an_unlogged_expiry_asks_for_a_timestamp(spec) -> None:
+    node, rng = InProcess(), Random(spec.name)
+    for number, call in enumerate(calls_of(spec)[:8]):
+        node.flush()
+        node.set_now(START_MS)
+        for write in stores_before(spec, rng):
+            node.run(*write)
+        for key, _ in [*node.databases[0].items()]:
+            if number % 2 and isinstance(fields := node.run(b"HKEYS", key), list):
+                node.run(b"HPEXPIREAT", key, EXPIRY_MS, b"FIELDS", len(fields), *fields)
+            else:
+                node.run(b"PEXPIREAT", key, EXPIRY_MS)
+        before, after = (reply_at(node, call, time_ms, time_ms) for time_ms in (EXPIRY_MS - 1, EXPIRY_MS))
+        if before != after:
+            with pytest.raises(TimestampNeeded):
+                reply_at(node, call, EXPIRY_MS - 1, EXPIRY_MS)
+
+
+def test_every_read_with_a_path_of_its_own_has_an_example() -> None:
+    specs = [leaf for spec in TABLE.specs for leaf in spec.subcommands.values() or [spec]]
+    names = {
+        spec.name for spec in specs if spec.begin or (not spec.is_data and "readonly" in spec.flags and spec.keys.first)
+    }
+    assert names | {"redan.range"} == {*SLICED_READS, *OTHER_READS}
+
+
+@pytest.mark.parametrize("reads_at_once", [True, False])
+@pytest.mark.parametrize("name", [*SLICED_READS, *OTHER_READS])
+def test_a_read_with_a_path_of_its_own_waits_for_the_log(name: str, reads_at_once: bool) -> None:
+    line, expected = (SLICED_READS | OTHER_READS)[name]
+    node = Bench()
+    reader, writer, db = node.peer(), node.peer(), node.machine.databases[0]
+    reader.is_trusted = True
+    node.run(writer, f"SET kk v PXAT {EXPIRY_MS}")
+    # An expired key that is still stored must not hide the next expiry.
+    db.set_until(b"stored", b"v", 1)
+    for number in range(AT_ONCE_KEYS):
+        db.set(b"%d" % number, b"v")
+    node.node.reads_at_once = reads_at_once
+    node.node.now_ms = EXPIRY_MS
+    node.replica.runner.wall_clock_ms = lambda: EXPIRY_MS
+
+    def run_without_committing() -> None:
+        for _ in range(1000):
+            node.turn()
+            node.end_round()
+            node.fire_timers()
+
+    node.send(reader, line)
+    run_without_committing()
+    assert reader.taken() == []
+    node.commit()
+    if name in SLICED_READS:
+        assert node.run(writer, "SET other v") == [OK]
+        assert reader.taken() == [], "the read must not run inside the entry, where it would delay all writes"
+    run_without_committing()
+    assert reader.taken() == [expected]
+    assert (reader.pending, node.machine.has_readers) == (0, False)
