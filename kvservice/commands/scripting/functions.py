@@ -126,7 +126,10 @@ def delete(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly")
+@command(
+    "function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly",
+    reads_node_state=True,  # only the compiled build compresses
+)  # fmt: skip
 def dump(ctx: Context, _args: Args) -> Reply:
     """Returns all libraries in the serialized form that FUNCTION RESTORE accepts."""
     libraries = ctx.tables.of(Libraries).all()

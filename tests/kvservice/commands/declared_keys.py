@@ -73,3 +73,20 @@ def option_words(arguments) -> Iterator[bytes]:
         if argument.token:
             yield argument.token.lower().encode()
         yield from option_words(argument.parts)
+
+
+def spellings_of(number: bytes) -> list[bytes]:
+    """Return variants of a number on which Redis's parsers, ``int`` and ``isdigit`` disagree."""
+    return [form % number for form in (b"0%b", b"+%b", b" %b", b"%b\n", b"0_%b", b"%b.0", b"%b\0", b"0" * 5000 + b"%b")]
+
+
+def respelled(call) -> Iterator[list[bytes]]:
+    """Yield a call with each other spelling of each of its numbers."""
+    for at, word in enumerate(call):
+        if word.isdigit():
+            yield from ([*call[:at], text, *call[at + 1 :]] for text in spellings_of(word))
+
+
+def varies_in_one_build(spec) -> bool:
+    """Return whether two nodes of the same build may reply differently."""
+    return spec.reads_node_state and spec.name != "dump"

@@ -24,6 +24,7 @@ from tests.kvservice.commands.declared_keys import (
     option_words,
     renamed,
     stores_before,
+    varies_in_one_build,
 )
 from tests.simulation.planted_in_shards import rewritten
 
@@ -78,7 +79,7 @@ def check_declared_keys(spec) -> None:
         allowed = {(db, key) for key in keys for db in (range(3) if spec.crosses_databases else [0])}
         assert changed <= allowed, f"{call} changes keys that it does not declare"
         assert spec.is_write or not changed, f"{call} changes keys"
-        if not spec.has_key_patterns and not spec.reads_node_state and spec.name != "spop":
+        if not spec.has_key_patterns and not varies_in_one_build(spec) and spec.name != "spop":
             assert encode_resp2([bare.run(*call)]) == encode_resp2([reply]), (
                 f"{call} reads keys that it does not declare"
             )
@@ -115,7 +116,7 @@ def with_another_history(node: InProcess, writes) -> InProcess:
     return node
 
 
-@pytest.mark.parametrize("spec", [spec for spec in SPECS if not spec.reads_node_state], ids=lambda spec: spec.name)
+@pytest.mark.parametrize("spec", [spec for spec in SPECS if not varies_in_one_build(spec)], ids=lambda spec: spec.name)
 def test_a_command_does_the_same_on_every_node_unless_it_declares_otherwise(spec) -> None:
     one, other, rng = InProcess(), InProcess(), Random(spec.name)
     for node in (one, other):

@@ -9,7 +9,7 @@ import os
 from array import array
 from contextlib import ExitStack, closing
 from functools import cache, cached_property, partial
-from itertools import count, product
+from itertools import count, islice, product
 from random import Random
 from types import SimpleNamespace
 
@@ -31,7 +31,15 @@ from kvservice.simulation.rules import digest_of
 from kvservice.state_machine.slot_check import OF_ALL_KEYS
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.commands.declared_keys import SPECS, calls_of, key_positions, renamed, stores_before
+from tests.kvservice.commands.declared_keys import (
+    SPECS,
+    calls_of,
+    key_positions,
+    renamed,
+    respelled,
+    stores_before,
+    varies_in_one_build,
+)
 from tests.kvservice.dispatch.api_clients import FAILED, PROTOCOLS, ApiClients
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster
 from tests.kvservice.fake_node import START_MS, Bench
@@ -274,9 +282,10 @@ def tagged(call):
 
 
 def scenarios(spec):
-    """Yield writes and a call: ordinary ones, and one with a long last argument."""
+    """Yield writes and a call: ordinary ones, one with a leading zero, and one with a long last argument."""
     rng = Random(spec.name)
     calls = [*map(tagged, calls_of(spec)[:CALLS])]
+    calls += islice(respelled(calls[0]), 1)
     if len(calls[0]) > spec.name.count("|") + 1 and len(calls[0]) - 1 not in key_positions(calls[0]):
         calls.append([*calls[0][:-1], LONG_WORD])
     for call in calls:
@@ -286,7 +295,7 @@ def scenarios(spec):
 def applies(kind, form, spec, call) -> bool:
     if form is in_a_script and ("noscript" in spec.flags or (spec.blocking and spec.blocking.waits)):
         return False
-    if spec.reads_node_state and not kind.tracks_use:
+    if varies_in_one_build(spec) and not kind.tracks_use:
         return False
     is_with_one_slot = key_positions(call) and spec.name not in OF_ALL_KEYS and not spec.has_key_patterns
     return bool(is_with_one_slot) or kind is not Relay
@@ -299,7 +308,7 @@ def outcome(kind, form, spec, writes, call) -> dict:
     if form is in_a_txn_with_a_request_id or isinstance(reply, tuple):
         # The UNLINK beside the command uses a key too, and some routes refuse a wrong call before any key is used.
         effects.pop("used keys", None)
-    if spec.reads_node_state or spec.name == "spop":
+    if varies_in_one_build(spec) or spec.name == "spop":
         return {"reply": type(reply)} | ({} if spec.is_write else effects)
     return {"reply": reply} | effects
 
@@ -328,7 +337,7 @@ def test_a_command_does_the_same_over_grpc_and_http(spec) -> None:
             continue
         plain.prepare(writes)
         reply, effects = plain.reply_to(call), plain.effects()
-        is_exact = not (spec.reads_node_state or spec.name == "spop")
+        is_exact = not (varies_in_one_build(spec) or spec.name == "spop")
         kinds = [kind for kind in (Leader, Follower, Relay) if applies(kind, alone, spec, call)]
         for kind, (send, render), form in product(kinds, PROTOCOLS.items(), ("alone", "id", "transaction")):
             route, where = route_of(kind), f"{kind.__name__} {send.__name__} {form} {call!r:.200}"
