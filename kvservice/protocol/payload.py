@@ -34,3 +34,11 @@ def groups_of(payload: bytes) -> Iterator[list[Args]]:
     for start in range(0, size, PIECE_BYTES):
         reader.feed(payload, start, min(PIECE_BYTES, size - start))
         yield list(iter(reader.gets, _CUT))
+
+
+def logged_database(select: Args) -> int:
+    """Return the database of a SELECT that a node has accepted and put into an entry or a transaction.
+
+    It must stay more lenient than the command, because transactions of version 0.2.0 may contain ``SELECT 01``.
+    """
+    return int(select[1])

@@ -37,6 +37,7 @@ from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES, content_of, type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.origins import end_of_origin_header
+from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.released_keys import keys_at_level_2
@@ -206,7 +207,7 @@ class StateDigests:
             spec = self._find(args[0])
             assert spec is not None, f"the log holds the unknown command {args[0]!r}"
             if spec.name == "select":
-                db = int(args[1])
+                db = logged_database(args)
             else:
                 with suppress(RedanError):
                     # The formula has not changed since that release, so that the chain goes on through an upgrade.

@@ -31,6 +31,7 @@ from kvservice.keyspace.listeners import KeyWatches, Watchers
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import DRAFT
@@ -349,6 +350,6 @@ class Draft:
         context.db, context.effect = context.databases[0], None
         for args in each(kept):
             if args[0] == b"SELECT":
-                context.db = context.databases[int(args[1])]
+                context.db = context.databases[logged_database(args)]
             else:
                 self.write(self._machine.table.spec_for(args), args)

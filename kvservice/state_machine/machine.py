@@ -20,7 +20,7 @@ from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.pausing import each, paced
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.origins import end_of_origin_header
-from kvservice.protocol.payload import groups_of
+from kvservice.protocol.payload import groups_of, logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
 from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
@@ -488,7 +488,7 @@ class Machine:
 
     def _selected_by(self, select: Args) -> int:
         """Return the database of a SELECT in the log, which may come from a node configured with more databases."""
-        db = int(select[1])
+        db = logged_database(select)
         if db >= len(self.databases):
             raise TooFewDatabases(db, len(self.databases))
         return db

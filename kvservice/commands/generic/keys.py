@@ -10,6 +10,7 @@ Reference: the Redis command pages of the generic and server groups. Expiry is i
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NoReturn, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
@@ -188,7 +189,8 @@ def _notify_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
 )  # fmt: skip
 def copy(ctx: Context, args: Args) -> Reply:
     """Copies a key."""
-    target, replaces = _copy_options(ctx, args)
+    named, replaces = _copy_options(args, lambda text: database_of(ctx, text).index)
+    target = ctx.db if named is None else ctx.databases[named]
     source_key, target_key = args[1], args[2]
     if target is ctx.db and source_key == target_key:
         raise RequestError(SAME_OBJECTS)
@@ -220,8 +222,8 @@ def move(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-def _copy_options(ctx: Context, args: Args) -> tuple[Database, bool]:
-    target = ctx.db
+def _copy_options(args: Args, parse_db: Callable[[bytes], int]) -> tuple[int | None, bool]:
+    target = None
     replaces = False
     position = 3
     while position < len(args):
@@ -230,7 +232,7 @@ def _copy_options(ctx: Context, args: Args) -> tuple[Database, bool]:
             replaces = True
         elif word == b"DB" and position + 1 < len(args):
             position += 1
-            target = database_of(ctx, args[position])
+            target = parse_db(args[position])
         else:
             raise RequestError(SYNTAX_ERROR)
         position += 1
@@ -259,6 +261,20 @@ def database_number(ctx: Context, text: bytes, message: str = "") -> int:
     if not INT32_MIN <= number <= INT32_MAX:
         raise RequestError(message or f"value is out of range, value must between {INT32_MIN} and {INT32_MAX}")
     return number
+
+
+def selected_database(ctx: Context, args: Args) -> int:
+    """Return the database that a SELECT of a client or script chooses. Raise RequestError."""
+    number = database_number(ctx, args[1])
+    if not ctx.may_select(number):
+        raise RequestError(NO_SUCH_DATABASE)
+    return number
+
+
+def destination_database(ctx: Context, args: Args) -> int | None:
+    """Return the database that a COPY or MOVE names, or None if it names none. Raise RequestError."""
+    parse = partial(database_number, ctx)
+    return parse(args[2]) if args[0].upper() == b"MOVE" else _copy_options(args, parse)[0]
 
 
 def database_of(ctx: Context, text: bytes) -> Database:

@@ -93,6 +93,18 @@ def _field_of(ctx: Context, value: Value | None, field: bytes) -> bytes | None:
     return value.get(field)
 
 
+def options_in(args: Args, may_store: bool) -> Iterator[tuple[bytes, Sequence[bytes]]]:
+    """Yield each option of a SORT in upper case, with its arguments. Raise RequestError at the first invalid one."""
+    at = 2
+    while at < len(args):
+        word = args[at].upper()
+        width = WORDS.get(word)
+        if width is None or at + width >= len(args) or (word == b"STORE" and not may_store):
+            raise RequestError(SYNTAX_ERROR)
+        yield word, args[at + 1 : at + 1 + width]
+        at += 1 + width
+
+
 class SortOptions:
     """The parsed options of a SORT."""
 
@@ -106,14 +118,8 @@ class SortOptions:
         """False if any BY had no star: a later one with a star changes nothing, as in Redis."""
         self.gets: list[bytes] = []
         self.target: bytes | None = None
-        at = 2
-        while at < len(args):
-            word = args[at].upper()
-            width = WORDS.get(word)
-            if width is None or at + width >= len(args) or (word == b"STORE" and not may_store):
-                raise RequestError(SYNTAX_ERROR)
-            self._take(word, args[at + 1 : at + 1 + width])
-            at += 1 + width
+        for word, arguments in options_in(args, may_store):
+            self._take(word, arguments)
 
     def _take(self, word: bytes, arguments: Sequence[bytes]) -> None:
         if word == b"LIMIT":

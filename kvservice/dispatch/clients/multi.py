@@ -16,6 +16,7 @@ from itertools import chain
 from time import perf_counter_ns
 from typing import Final, NamedTuple, cast
 
+from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.internal.transactions import Whole, composed, encoded, name_for
 from kvservice.dispatch.admission import ANSWERED, answered, ping_of_subscriber
 from kvservice.dispatch.clients.monitors import Monitors
@@ -300,10 +301,12 @@ class MixedTransaction:
         self._watches = watches
         self._internal = internal
         self._run_node_command = run_node_command
-        self._queued = iter(zip(transaction.specs, transaction.commands, strict=True))
+        self._queued = enumerate(zip(transaction.specs, transaction.commands, strict=True))
         self._transaction = transaction
         self._answers: Iterator[Reply] = iter(())
         """The replies of the data commands, in order."""
+        self._selects: dict[int, int | ErrorReply] = {}
+        """The database or the error of each SELECT, by its position in the queue."""
         self._replies: list[Reply] = []
         self._pending = Pending()
 
@@ -312,8 +315,14 @@ class MixedTransaction:
         session = self._call.session
         watch = self._watches.take(session)
         specs, commands = [], []
-        for spec, args in zip(self._transaction.specs, self._transaction.commands, strict=True):
-            if spec.is_data or self._is_valid_select(spec, args):
+        for position, (spec, args) in enumerate(zip(self._transaction.specs, self._transaction.commands, strict=True)):
+            if spec.name == "select":
+                try:
+                    self._selects[position] = selected_database(self._call.node.machine.context, args)
+                except RequestError as error:
+                    self._selects[position] = ErrorReply(error)
+                    continue
+            if spec.is_data or position in self._selects:
                 specs.append(spec)
                 commands.append(args)
         if watch or any(spec.is_data for spec in specs):
@@ -331,9 +340,15 @@ class MixedTransaction:
             self._data_replied([[OK] * len(specs)])
         return self._pending
 
-    def _is_valid_select(self, spec: CommandSpec, args: Args) -> bool:
-        """Return whether a command selects an existing database, in which the data commands after it must run."""
-        return spec.name == "select" and args[1].isdigit() and self._call.node.machine.context.may_select(int(args[1]))
+    def _finish_select(self, spec: CommandSpec, outcome: int | ErrorReply) -> Reply:
+        """Answer a SELECT as it was decided for the data commands, which may have changed what can be selected."""
+        stats = self._call.node.stats
+        stats.ran(spec, 1, 0, 0)
+        if isinstance(outcome, ErrorReply):
+            stats.failed(spec, outcome.cause)
+            return outcome
+        self._call.session.db = outcome
+        return next(self._answers)
 
     def _data_replied(self, replies: list[Reply]) -> None:
         [reply] = replies
@@ -348,14 +363,15 @@ class MixedTransaction:
 
     def _continue(self) -> None:
         """Collect the replies in the order of the queue, running each node command when its turn comes."""
-        for spec, args in self._queued:
+        for position, (spec, args) in self._queued:
             if spec.is_data:
                 answer = next(self._answers)
                 is_in_subscriber_mode = self._call.session.is_in_subscriber_mode and spec.name == "ping"
                 self._replies.append(ping_of_subscriber(args) if is_in_subscriber_mode else answer)
                 continue
-            if self._is_valid_select(spec, args):
-                next(self._answers)
+            if position in self._selects:
+                self._replies.append(self._finish_select(spec, self._selects[position]))
+                continue
             reply = self._run_node_command(self._call, spec, args, perf_counter_ns())
             if isinstance(reply, Pending):
                 reply.then(self._node_command_replied)

@@ -12,9 +12,10 @@ Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from kvservice.commands.generic.sort import WORDS as SORT_OPERANDS
+from kvservice.commands.generic.sort import Pattern, options_in
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
@@ -180,12 +181,11 @@ def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | No
     """Return an error if SORT uses BY or GET with a pattern and the user may not read all keys, or else None."""
     if any(spec.name in each.allowed and each.reads_all_keys for each in user.selectors):
         return None
-    at = 2
-    while at < len(args) - 1:
-        word = bytes(args[at]).upper()
-        if word == b"GET" or (word == b"BY" and b"*" in args[at + 1]):
-            return RequestError(f"{word.decode()} option of SORT denied due to insufficient ACL permissions.")
-        at += 1 + SORT_OPERANDS.get(word, 0)
+    # With invalid options the command fails by itself, before it reads any key.
+    with suppress(RequestError):
+        for word, arguments in options_in(args, may_store=spec.is_write):
+            if word == b"GET" or (word == b"BY" and not Pattern(arguments[0]).is_fixed):
+                return RequestError(f"{word.decode()} option of SORT denied due to insufficient ACL permissions.")
     return None
 
 

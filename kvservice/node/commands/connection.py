@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvservice.commands.base.arguments import NOT_AN_INTEGER, SYNTAX_ERROR, integer
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.generic.keys import selected_database
 from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, WrongPassword
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.cluster_shape import mode_of
@@ -162,10 +163,7 @@ def is_printable(text: bytes) -> bool:
 @command("select index:integer", "loading stale fast", since="1.0.0", needs_connection=True)
 def select(call: ServerCall, args: Args) -> Reply:
     """Selects the database of the connection."""
-    number = integer(args[1], NOT_AN_INTEGER)
-    if not call.node.machine.context.may_select(number):
-        raise RequestError("DB index is out of range")
-    call.session.db = number
+    call.session.db = selected_database(call.node.machine.context, args)
     return OK
 
 

@@ -114,7 +114,7 @@ def role(call: ServerCall, _args: Args) -> Reply:
 def wait(call: ServerCall, args: Args) -> Reply | Pending:
     """Blocks until replicas have the connection's writes."""
     wanted = integer(args[1])
-    timeout_ms = _timeout_ms(args[2])
+    timeout_ms = wait_timeout_ms(args)
     if len(call.node.group.members()) == 1:
         return 0
     return call.service.wait_for_copies(
@@ -140,7 +140,7 @@ def waitaof(call: ServerCall, args: Args) -> Reply | Pending:
         raise RequestError("value is out of range, value must between 0 and 1")
     if integer(args[2]) < 0:
         raise RequestError("value is out of range, must be positive")
-    timeout_ms = _timeout_ms(args[3])
+    timeout_ms = wait_timeout_ms(args)
     if call.node.config.fsync != "always":
         return [0, 0]
     if len(call.node.group.members()) == 1:
@@ -155,8 +155,9 @@ def waitaof(call: ServerCall, args: Args) -> Reply | Pending:
     )
 
 
-def _timeout_ms(text: bytes) -> int:
-    timeout_ms = integer(text, "timeout is not an integer or out of range")
+def wait_timeout_ms(args: Args) -> int:
+    """Return the timeout of a WAIT or WAITAOF; 0 means none. Raise RequestError."""
+    timeout_ms = integer(args[-1], "timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise RequestError("timeout is negative")
     return timeout_ms

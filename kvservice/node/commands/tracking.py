@@ -5,6 +5,8 @@ Reference: Redis `tracking.c` and `clientCommand`, for the texts and the order o
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import NotWithShards, RequestError
 from kvservice.node.ports import ServerCall
@@ -18,7 +20,7 @@ SWITCHING = "before disabling tracking for this client, and then re-enabling it 
 
 def tracking(call: ServerCall, args: Args) -> Reply:
     """Turn client-side caching invalidations on or off for this connection."""
-    mode, prefixes, asks = _options_of(call, args[3:])
+    mode, prefixes, asks = _options_of(args[3:], call.node.sessions.__contains__)
     switch, present = args[2].upper(), call.session.tracking
     if switch == b"ON":
         _check(mode, prefixes, asks, present)
@@ -37,7 +39,21 @@ def tracking(call: ServerCall, args: Args) -> Reply:
     return OK
 
 
-def _options_of(call: ServerCall, options: Args) -> tuple[TrackingMode, list[bytes], set[str]]:
+def tracks_at_once(args: Args) -> bool:
+    """Return whether a CLIENT TRACKING asks for invalidations even without a later CLIENT CACHING YES."""
+    try:
+        mode, _prefixes, asks = _options_of(args[3:], lambda _client_id: True)
+    except RequestError:
+        return False
+    return args[2].upper() == b"ON" and (mode.is_broadcast or "optin" not in asks)
+
+
+def caching_mode(args: Args) -> str | None:
+    """Return the tracking mode in which a CLIENT CACHING is valid; None if its argument is unknown."""
+    return MODE_OF_CACHING.get(args[2].upper())
+
+
+def _options_of(options: Args, is_client: Callable[[int], bool]) -> tuple[TrackingMode, list[bytes], set[str]]:
     """Parse the options into a mode, the prefixes, and which of OPTIN and OPTOUT are given. Raise RequestError."""
     mode = TrackingMode()
     prefixes: list[bytes] = []
@@ -52,7 +68,7 @@ def _options_of(call: ServerCall, options: Args) -> tuple[TrackingMode, list[byt
             if mode.redirect:
                 raise RequestError("A client can only redirect to a single other client")
             mode.redirect = integer(value)
-            if mode.redirect not in call.node.sessions:
+            if not is_client(mode.redirect):
                 raise RequestError("The client ID you want redirect to does not exist")
         elif option == b"BCAST":
             mode.is_broadcast = True
@@ -115,7 +131,7 @@ def caching(call: ServerCall, args: Args) -> Reply:
         raise RequestError(
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
         )
-    wanted = MODE_OF_CACHING.get(word)
+    wanted = caching_mode(args)
     if wanted is None:
         raise RequestError(SYNTAX_ERROR)
     if mode.asks != wanted:
