@@ -314,6 +314,48 @@ def test_only_one_module_uses_the_names_that_only_linux_has_or_syncs_a_file() ->
     assert [named(path) for path in users] == ["persistence/portable.py"]
 
 
+def files_matching(pattern: str, *folders: str) -> set[str]:
+    paths = source_files(*(f"kvservice/{folder}" for folder in folders))
+    return {named(path).removeprefix("kvservice/") for path in paths if re.search(pattern, path.read_text())}
+
+
+def test_only_commands_parse_the_numbers_and_options_among_their_arguments() -> None:
+    """Other code calls the command's parser, such as ``selected_database``, because a second one would disagree."""
+    argument = r"(bytes\()?(args|command|select|words?|each|cursor|option|text)\b"
+    number = rf"(?<![\w.])(int|float|integer)\({argument}|\.is(digit|decimal|numeric)\b"
+    option = r"\b(args|command|each)\[(?![01]\])[^]]*\]\)?\.(upper|lower)\(|\bword\.(upper|lower)\("
+    folders = ("dispatch", "gateway", "grpc", "http", "shards", "snapshots", "state_machine", "node/acl")
+    assert files_matching(f"{number}|{option}", *folders) == {
+        "grpc/front_context.py",  # the header grpc-timeout
+        "grpc/scan.py",  # the cursor in a reply
+        "state_machine/fast_path_replay.pxi",  # the lengths in a logged transaction
+        "state_machine/released_keys.py",  # what the parsers of earlier releases did
+    }
+
+
+def test_code_that_reads_stored_expiry_times_does_not_use_the_wall_clock() -> None:
+    """``Clock.is_expired`` decides for reads. Comparing with ``stamp_ms``, the time of the log, is always safe."""
+    folders = set(LAYERS) - {"simulation", "errors"}
+    stored = r"\.expires\b|\bexpiry_times\(|\blook_up_expiry\(|\.deadlines\b|\.peek\(\w+, "
+    assert files_matching(stored, *folders) & files_matching(r"now_ms|wall_clock|\btime(_ns)?\(\)", *folders) == {
+        # The rule, and its forms for hash fields and in C:
+        "keyspace/database.py",
+        "keyspace/database_compiled.pyx",
+        "keyspace/live_fields.py",
+        "state_machine/fast_path.pyx",
+        # Writes, for which the two times are equal:
+        "commands/internal/importing.py",
+        "rdb/storing.pxi",
+        # Statistics, and decisions to ask for an entry:
+        "commands/internal/notifications.py",
+        "dispatch/clients/due_keys.py",
+        "health/survey.py",
+        "keyspace/eviction.py",
+        "node/commands/memory.py",
+        "node/info_sample.py",
+    }
+
+
 def test_gateway_and_grpc_never_import_each_other() -> None:
     wrong = [
         f"{named(path)} imports {module}"

@@ -16,6 +16,7 @@ from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
+from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
@@ -75,7 +76,7 @@ def missing_database(table: CommandTable, spec: CommandSpec, args: Args, databas
         return None
     if spec.inside is None:
         return missing_database(table, table.spec_for(args[COMMAND_AT:]), args[COMMAND_AT:], databases)
-    if any(command[0].upper() == b"SELECT" and int(command[1]) >= databases for command in spec.inside(args)):
+    if any(command[0].upper() == b"SELECT" and logged_database(command) >= databases for command in spec.inside(args)):
         return RequestError("DB index is out of range")
     return None
 

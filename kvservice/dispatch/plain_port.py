@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.errors import NotWithShards
+from kvservice.node.commands.tracking import tracks_at_once
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.slot_check import OF_ALL_KEYS
@@ -16,7 +17,8 @@ ADVICE: Final = "connect to the cluster port of each shard (cluster_addr) instea
 
 def refusal_on_plain_port(table: CommandTable, session: Session, spec: CommandSpec, args: Args) -> NotWithShards | None:
     """Return why a relayed session may not send a command while there is a plan, or None."""
-    if spec.name == "client|tracking" and args[2].upper() == b"ON" and not _is_opt_in(args):
+    # OPTIN tracks nothing until CLIENT CACHING YES, which is refused. rueidis turns it on for every connection.
+    if spec.name == "client|tracking" and tracks_at_once(args):
         return NotWithShards(f"with shards, client tracking covers only one of them; {ADVICE}")
     if spec.name in ("subscribe", "psubscribe") and any(channel.startswith(EVENTS) for channel in args[1:]):
         return NotWithShards(f"with shards, keyspace notifications cover only one of them; {ADVICE}")
@@ -28,12 +30,6 @@ def refusal_on_plain_port(table: CommandTable, session: Session, spec: CommandSp
             return refusal_on_plain_port(table, session, table.spec_for(args[2:]), args[2:])
         return next(filter(None, [refusal_in_transaction(table.spec_for(each)) for each in spec.inside(args)]), None)
     return None
-
-
-def _is_opt_in(tracking: Args) -> bool:
-    """OPTIN tracks nothing until CLIENT CACHING YES, which is refused. rueidis turns it on for every connection."""
-    options = {word.upper() for word in tracking[3:]}
-    return b"OPTIN" in options and b"BCAST" not in options
 
 
 def refusal_in_transaction(spec: CommandSpec) -> NotWithShards | None:

@@ -8,9 +8,11 @@ Reference: redan/migration/v1/migration.proto; commands/internal/importing.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from kvservice.commands.generic.keys import destination_database
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
@@ -153,8 +155,16 @@ class MigrationService:
         name = b"".join(args[:1])[:QUOTED_BYTES_MAX].upper()
         reason = f"{name.decode('utf-8', 'replace')}: {text}".encode("utf-8", "replace").decode()
         keys = self._changed_keys(args) or args[MODULE_KEYS.get(name, slice(1, 2))] or [b""]
-        database = _destination(name, args, database)
+        database = self._destination(args, database)
         return [pb.Refusal(database=database, key=key, reason=reason) for key in dict.fromkeys(keys)]
+
+    def _destination(self, args: Args, selected: int) -> int:
+        """Return the database that a command writes to."""
+        with suppress(RequestError):
+            if args and self._table.spec_for(args).crosses_databases:
+                named = destination_database(self._backend.replica.machine.context, args)
+                return selected if named is None else named
+        return selected
 
     def _changed_keys(self, args: Args) -> list[bytes]:
         if not args or self._table.find(args[0]) is None:
@@ -175,10 +185,3 @@ class MigrationService:
             raise InvalidField("slot", f"must be between 0 and {SLOTS - 1}, got {request.slot}")
         reply = await self._backend.one(context, request.database, [RELEASE, b"%d" % request.slot])
         return pb.ReleaseDeadlinesResponse(next_slot=integer_of(reply))
-
-
-def _destination(name: bytes, args: Args, selected: int) -> int:
-    """Return the database that a command writes to."""
-    # The only number among the options of COPY is that of DB.
-    options = {b"MOVE": args[2:], b"COPY": args[3:]}.get(name, [])
-    return next((int(word) for word in options if word.isdigit() and len(word) < 10), selected)

@@ -12,14 +12,18 @@ Reference: Redis ``replicationFeedMonitors``.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from time import time
 from typing import Final
 
+from kvservice.commands.generic.keys import selected_database
+from kvservice.errors import RequestError
 from kvservice.observability.slowlog import redacted
 from kvservice.protocol.reply import QUEUED, ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
+from kvservice.state_machine.context import Context
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
 """Beyond this, lines are sent before the end of the turn, so that the connection's output limit applies to them."""
@@ -34,8 +38,10 @@ _ESCAPES = {
 class Monitors:
     """The sessions that have sent MONITOR to this node."""
 
-    def __init__(self, table: CommandTable, databases: int, call_soon: Callable[[Callable[[], None]], object]) -> None:
-        self._databases = {b"%d" % index: index for index in range(databases)}
+    def __init__(
+        self, table: CommandTable, context: Context, call_soon: Callable[[Callable[[], None]], object]
+    ) -> None:
+        self._context = context
         self._table = table
         self._call_soon = call_soon
         self.sessions: dict[Session, None] = {}
@@ -68,7 +74,8 @@ class Monitors:
         for each in [*queued, args]:
             # Redis shows a command when it has run: SELECT in the database that it chose.
             if each[0].upper() == b"SELECT":
-                db = self._databases.get(bytes(each[1]), db)
+                with suppress(RequestError):
+                    db = selected_database(self._context, each)
             elif each[0].upper() == b"RESET":
                 db = 0
             its_spec = self._table.find(each[0])

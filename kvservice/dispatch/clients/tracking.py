@@ -29,6 +29,7 @@ from kvservice.dispatch.internal_client import InternalSession
 from kvservice.dispatch.runner import Runner
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
+from kvservice.node.commands.tracking import caching_mode
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.protocol.reply import PushReply, Reply
@@ -36,7 +37,7 @@ from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.protocol.tracking_mode import MODE_OF_CACHING, ScriptReads, TrackingMode
+from kvservice.protocol.tracking_mode import ScriptReads, TrackingMode
 from kvservice.state_machine.tables.shards import ShardTable
 
 EVICTED_KEYS_MAX: Final = 2000
@@ -149,7 +150,7 @@ class Tracking:
             return
         for spec, args in zip(transaction.specs, transaction.commands, strict=True):
             if spec.name == "client|caching":
-                mode.is_marked |= MODE_OF_CACHING.get(args[2].upper()) == mode.asks
+                mode.is_marked |= caching_mode(args) == mode.asks
             elif mode.tracks_next:
                 self._add_reads(session, spec, args)
                 if spec.is_script:

@@ -27,6 +27,7 @@ from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
 from kvservice.observability.process_memory import process_memory_bytes
+from kvservice.protocol.payload import logged_database
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
@@ -163,7 +164,7 @@ class AdmittedWrites:
 
         for its_spec, command in commands:
             if its_spec.name == "select":
-                db = int(command[1])
+                db = logged_database(command)
             elif its_spec.sizes_after is not None:
                 # A command with wrong arguments fails when it runs, and adds nothing.
                 with suppress(RequestError):

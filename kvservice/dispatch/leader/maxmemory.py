@@ -21,6 +21,7 @@ from functools import partial
 from time import perf_counter, time_ns
 from typing import Final
 
+from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.internal.notifications import EVICT, EVICT_IF
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.commands.internal.txn import TXN, compared_keys
@@ -224,8 +225,8 @@ class MemoryLimit:
                 inside = [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args)
                 self._touch_keys(db, self._with_specs(inside), now_ms)
             elif spec.name == "select":
-                with suppress(ValueError, IndexError):  # A script may call it with anything.
-                    db = int(args[1])
+                with suppress(RequestError):  # A script may call it with anything.
+                    db = selected_database(self._replica.machine.context, args)
             elif spec.touches_keys and not spec.is_script:
                 # A malformed command fails, and uses no key.
                 with suppress(RequestError):

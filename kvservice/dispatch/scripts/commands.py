@@ -14,7 +14,7 @@ from time import perf_counter_ns
 from typing import Final, Protocol
 
 from kvservice.commands.base.lookup import raw_of
-from kvservice.commands.generic.keys import database_of
+from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long, too_new
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
@@ -292,7 +292,7 @@ class ScriptCommands:
         if spec.name != "select":
             return self._host.run_node_command(context.db.index, spec, args)
         try:
-            context.db = database_of(context, args[1])
+            context.db = context.databases[selected_database(context, args)]
         except RedanError as error:
             return ErrorReply(error)
         return OK

@@ -27,6 +27,7 @@ from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
@@ -181,7 +182,7 @@ class ScriptRuns:
         for args in several.commands:
             spec = spec_for(args)
             if spec.name == "select":
-                db = int(args[1])
+                db = logged_database(args)
                 several.replies.append(OK)
             elif spec.inside is not None and spec.deny_oom and self.commands.is_short_of_memory:
                 # A Txn with a request id: the flags of its wrapper did not let admission check the memory.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.commands.generic.sort import WORDS, SortOptions
+from kvservice.commands.generic.sort import SortOptions, options_in
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.protocol.table import Args
@@ -24,10 +24,8 @@ def sort_in_script(db: Database, args: Args) -> Args:
         return args
     if options.is_sorted or options.target is not None or type(db.get(args[1])) is not Set:
         return args
-    kept, at = [args[0], args[1], b"ALPHA"], 2
-    while at < len(args):
-        word = args[at].upper()
+    kept = [args[0], args[1], b"ALPHA"]
+    for word, arguments in options_in(args, may_store=True):
         if word != b"BY":
-            kept += args[at : at + 1 + WORDS[word]]
-        at += 1 + WORDS[word]
+            kept += (word, *arguments)
     return kept

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from kvservice.commands.base.arguments import integer
+from kvservice.commands.generic.keys import selected_database
 from kvservice.errors import RequestError
 from kvservice.grpc.commands import needs_connection
 from kvservice.http.api.call import Call
@@ -21,6 +21,7 @@ from kvservice.http.api.commands import checked, reply_of
 from kvservice.http.api.errors import HttpError
 from kvservice.http.api.reply_text import printed
 from kvservice.http.api.values import Database, Strict
+from kvservice.node.commands.server import wait_timeout_ms
 from kvservice.protocol.strict_parser import split_inline
 from kvservice.protocol.table import Args, CommandSpec
 
@@ -72,9 +73,7 @@ async def run_line(call: Call, body: LineRequest) -> LineResult:
     args = _arguments(body.line)
     if args[0].upper() == b"SELECT" and len(args) == 2:
         call.require(*args)
-        if not call.replica.machine.context.may_select(db := integer(args[1])):
-            raise RequestError("DB index is out of range")
-        return LineResult("OK", False, db)
+        return LineResult("OK", False, selected_database(call.replica.machine.context, args))
     call.select(body.db)
     _check_connection(call, args)
     spec = call.replica.table.spec_for(checked(call, args))
@@ -113,8 +112,8 @@ def _check_wait(spec: CommandSpec, args: Args) -> None:
     """Raise RequestError if a command may block for longer than a request lasts."""
     if spec.blocking is not None and spec.blocking.may_wait(args):
         timeout_ms = spec.blocking.timeout_ms(args)
-    elif spec.name in ("wait", "waitaof") and args[-1].isdigit():
-        timeout_ms = integer(args[-1])
+    elif spec.name in ("wait", "waitaof"):
+        timeout_ms = wait_timeout_ms(args)
     else:
         return
     if not 0 < timeout_ms <= WAIT_SECONDS_MAX * 1000:

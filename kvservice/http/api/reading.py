@@ -34,6 +34,7 @@ from kvservice.http.api.values import (
     query_bytes,
     to_json,
 )
+from kvservice.keyspace.values import compact
 from kvservice.protocol.reply import Status
 from kvservice.protocol.reply_size import size_of
 from replication.feature_level import LEVEL_3
@@ -152,9 +153,10 @@ async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[li
         command = backwards if query.reverse else (b"XRANGE", key, cursor, b"+")
         elements = list_of(await call.run(*command, b"COUNT", b"%d" % (limit + 1)))
         return elements[:limit], elements[limit][0].decode() if len(elements) > limit else None
-    if not cursor.isdigit():
+    start = compact(cursor)
+    if type(start) is not int or start < 0:
         raise InvalidField("cursor", f"is not the cursor of a {kind}")
-    start, end = int(cursor), int(cursor) + limit
+    end = start + limit
     if kind == "zset":
         order = [b"REV"] if query.reverse else []
         flat = list_of(await call.run(b"ZRANGE", key, cursor, b"%d" % end, *order, b"WITHSCORES"))

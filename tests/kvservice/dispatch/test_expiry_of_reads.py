@@ -11,6 +11,7 @@ from random import Random
 import pytest
 
 from kvservice.commands.generic.scan import AT_ONCE_KEYS
+from kvservice.commands.internal import leases, txn
 from kvservice.commands.internal.key_ranges import RANGE
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.node.commands.registry import TABLE
@@ -101,3 +102,16 @@ def test_a_read_with_a_path_of_its_own_waits_for_the_log(name: str, reads_at_onc
     run_without_committing()
     assert reader.taken() == [expected]
     assert (reader.pending, node.machine.has_readers) == (0, False)
+
+
+def test_a_scripted_transaction_that_may_have_seen_a_lease_expire_logs_its_time() -> None:
+    node = Bench()
+    client = node.peer()
+    client.is_trusted = True
+    node.run(client, f"{leases.GRANT.decode()} {EXPIRY_MS - START_MS}")
+    node.node.now_ms = EXPIRY_MS
+    script = [b"EVAL", b"return 1", b"0"]
+    request = txn.composed([txn.Comparison(txn.HELD, b"lock", b"1")], [TABLE.spec_for(script)], [script], [])
+    node.connections.submit(client, [request], None)
+    assert node.run(client, "PING")[0] == [0, []]
+    assert node.machine.clock.stamp_ms == EXPIRY_MS
