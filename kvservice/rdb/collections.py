@@ -46,6 +46,7 @@ from kvservice.rdb.values import (
     reader_of,
 )
 from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
+from kvservice.structures.paging import pages_of
 from persistence.compiled import load
 from replication.feature_level import NEWEST_LEVEL
 
@@ -121,16 +122,16 @@ def _unpacked(rdb_type: int, size: int, encoded: Callable[[int, int], bytes]) ->
 
 def _list(value: List, node_size: int) -> Iterator[bytes]:
     limits = node_limits(node_size)
-    size = len(value)
+    left = len(value)
     nodes: list[bytes] = []
     texts: list[bytes] = []
-    for first in range(0, size, LIST_PIECE):
-        texts += value.items(first, LIST_PIECE)
-        is_last = first + LIST_PIECE >= size
+    for page in pages_of(value, LIST_PIECE):
+        texts += page
+        left -= len(page)
         at = 0
         while at < len(texts):
             node, end = listpack_from(texts, at, *limits)
-            if end == len(texts) and not is_last:
+            if end == len(texts) and left:
                 break  # more may fit in
             nodes.append(bytes((PACKED_NODE,)) + encoded_bytes(node))
             at = end

@@ -22,6 +22,7 @@ from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, StringValue,
 from kvservice.state_machine.snapshot import parts_of
 from kvservice.state_machine.snapshot_slot import InPieces
 from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
+from kvservice.structures.paging import pages_of
 from kvservice.structures.streams import entries_among, parts_of_id
 
 DIGEST_BYTES: Final = 20
@@ -140,8 +141,8 @@ def digesting(value: Value, *, has_expiry: bool) -> Generator[None, None, int]:
     value = cast("Collection", value)
     its_type = _TYPES[type(value)]
     digest = _begun(its_type, 0)
-    for first in range(0, len(value), PIECE):
-        digest = its_type.take(digest, value.items(first, PIECE))
+    for items in pages_of(value, PIECE):
+        digest = its_type.take(digest, items)
         yield
     return _with_ttl(digest, has_expiry=has_expiry)
 

@@ -30,7 +30,7 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, Other, Plain, has_pieces, piece_of
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
@@ -140,11 +140,9 @@ def _pieces_of(value: Value, level: int) -> Iterator[tuple[int, Any]]:
     if not has_pieces(value, level):
         yield type_of(value).code, type_of(value).frozen(value)
         return
-    large, first = cast("InPieces", value), 0
-    while first < len(large):
-        code, frozen, count = piece_of(large, first, PIECE)
-        first += count
-        yield code, frozen
+    reader = PieceReader(cast("InPieces", value))
+    while not reader.is_done:
+        yield reader.next_piece(PIECE)
 
 
 def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> None:

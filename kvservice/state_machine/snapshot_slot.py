@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 from sys import getsizeof
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.value_types import STRING_PIECE_CODE, type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
+from kvservice.structures.paging import pages_of
 from kvservice.structures.untracked import untracked
 from replication.feature_level import LEVEL_4
 
@@ -28,6 +29,8 @@ CHUNK_BYTES: Final = 256 * 1024
 SLOT_KEYS_MAX: Final = 1024
 """A slot of more keys (one hash tag) is encoded in several parts, so that no slice takes much longer than asked."""
 NUMBER_BYTES: Final = 9
+PAGE_ELEMENTS: Final = 100
+"""How far the reader of a collection may be ahead of what was asked for."""
 
 PLAIN: Final = frozenset({bytes, int})
 
@@ -73,8 +76,8 @@ class SnapshotSlot:
             untracked(self._copies)
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
         """The items of ``values`` that ``next_part`` has not returned yet."""
-        self._open: tuple[bytes, InPieces, int] | None = None
-        """The key and copy of the large value in progress, and the position of its next element or byte."""
+        self._open: tuple[bytes, PieceReader] | None = None
+        """The key of the large value in progress, and the reader of its copy."""
         self.done: list[InPieces] = []
         """Copies of large values that are completely handed out."""
 
@@ -96,7 +99,7 @@ class SnapshotSlot:
             else:
                 copy = self._copies.pop(key)
                 if cost_of(copy) > LARGE_BYTES and has_pieces(copy, self._level):
-                    self._open = key, copy, 0  # type: ignore[assignment]
+                    self._open = key, PieceReader(cast("InPieces", copy))
                     return part._replace(elements=elements) if part.values else self.next_part(elements_max)
                 if type(copy) in COLLECTIONS:
                     elements += len(copy)  # type: ignore[arg-type]
@@ -109,14 +112,13 @@ class SnapshotSlot:
                 break
         return part._replace(elements=elements) if part.values else None
 
-    def _next_piece(self, key: bytes, copy: InPieces, first: int, elements_max: int) -> Part:
-        code, frozen, count = piece_of(copy, first, elements_max)
-        if first + count < len(copy):
-            self._open = key, copy, first + count
-        else:
+    def _next_piece(self, key: bytes, reader: PieceReader, elements_max: int) -> Part:
+        first = reader.position
+        code, frozen = reader.next_piece(elements_max)
+        if reader.is_done:
             self._open = None
-            self.done.append(copy)
-        return Part({key: None}, [(key, code, frozen)], first > 0, min(count, elements_max))
+            self.done.append(reader.value)
+        return Part({key: None}, [(key, code, frozen)], first > 0, min(reader.position - first, elements_max))
 
 
 def has_pieces(value: Value, level: int) -> bool:
@@ -124,18 +126,38 @@ def has_pieces(value: Value, level: int) -> bool:
     return type(value) in COLLECTIONS or (type(value) is PagedString and level >= LEVEL_4)
 
 
-def piece_of(value: InPieces, first: int, elements_max: int) -> tuple[int, list[Any], int]:
-    """Return the code and the frozen form of a value from a position on, and how many elements or bytes that has.
+class PieceReader:
+    """Cuts a value into pieces. Where it cuts is part of a parcel, and so must be the same in every version."""
 
-    It has at least one, and otherwise no more than fit into a chunk.
-    """
-    if isinstance(value, PagedString):
-        text = value[first : first + PIECE_BYTES]
-        return STRING_PIECE_CODE, [0, [text]], len(text)
-    items: list[Any] = value.items(first, elements_max)
-    while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
-        del items[len(items) // 2 :]
-    return type_of(value).code, [value.encoding, items], len(items)
+    def __init__(self, value: InPieces) -> None:
+        self.value = value
+        self.position = 0
+        """The number of elements, or bytes of a string, in the pieces so far."""
+        self._length = len(value)
+        self._pages = iter(()) if isinstance(value, PagedString) else pages_of(value, PAGE_ELEMENTS)
+        self._unused: list[Any] = []
+        """Elements that have been read, but are in no piece yet."""
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all pieces have been returned."""
+        return self.position >= self._length
+
+    def next_piece(self, elements_max: int) -> tuple[int, list[Any]]:
+        """Return the code and the frozen form of the next piece: one element, or as many as fit into a chunk."""
+        value = self.value
+        if isinstance(value, PagedString):
+            text = value[self.position : self.position + PIECE_BYTES]
+            self.position += len(text)
+            return STRING_PIECE_CODE, [0, [text]]
+        while len(self._unused) < elements_max and (page := next(self._pages, None)):
+            self._unused += page
+        items = self._unused[:elements_max]
+        while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
+            del items[len(items) // 2 :]
+        del self._unused[: len(items)]
+        self.position += len(items)
+        return type_of(value).code, [value.encoding, items]
 
 
 def _bytes_of(items: list[Any]) -> int:

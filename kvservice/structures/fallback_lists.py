@@ -109,7 +109,7 @@ class List(Packed):
             if len(run) > count:
                 self.pop(count, left)
                 return
-            del runs[0 if left else -1]
+            self.texts.drop_run(0 if left else -1)
             self._lost(run)
             count -= len(run)
 
@@ -137,7 +137,7 @@ class List(Packed):
                 run = self.texts.own(i)
                 self._lost([run.pop(at) for at in gone])
                 if not run:
-                    del self.texts.runs[i]
+                    self.texts.drop_run(i)
 
     def listpack_bytes(self) -> int:
         """Return the list's size as a listpack, which decides its encoding. Only bulk removals force a recount."""

@@ -129,9 +129,9 @@ class Idempotence:
         self.heap += producer.heap
         self._digest += producer.digest
 
-    def producers(self, first: int = 0) -> Iterator[tuple[bytes, Mapping[bytes, int]]]:
-        """Yield the producers from a position on, each with its ids, including the expired ones."""
-        return ((name, producer.ids) for name, producer in islice(self._producers.items(), first, None))
+    def producers(self) -> Iterator[tuple[bytes, Mapping[bytes, int]]]:
+        """Yield the producers, each with its ids, including the expired ones."""
+        return ((name, producer.ids) for name, producer in self._producers.items())
 
     def copy(self) -> Idempotence:
         """Return a copy. Both sides give up ownership of the producers that they now share."""

@@ -65,10 +65,12 @@ class Run(list[Item]):
 class Runs(Generic[Item]):
     """A sequence of items, stored in runs."""
 
-    __slots__ = ("owner", "runs")
+    __slots__ = ("_hint", "owner", "runs")
 
     def __init__(self) -> None:
         self.runs: list[Run[Item]] = []
+        self._hint = (0, 0)
+        """The index and the first position of the last run found, because pages are read in sequence."""
         self.owner = object()
 
     def copy(self) -> Runs[Item]:
@@ -80,6 +82,7 @@ class Runs(Generic[Item]):
 
     def own(self, i: int) -> Run[Item]:
         """Return a run for writing, after copying it if it is shared."""
+        self._hint = (0, 0)
         run = self.runs[i]
         if run.owner is not self.owner:
             run = self.runs[i] = Run(run, self.owner)
@@ -88,11 +91,21 @@ class Runs(Generic[Item]):
 
     def locate(self, position: int) -> tuple[int, int]:
         """Return the index of the run that holds a position, and the offset in that run."""
-        for i, run in enumerate(self.runs):
-            if position < len(run):
-                return i, position
-            position -= len(run)
-        return max(0, len(self.runs) - 1), position + len(self.runs[-1]) if self.runs else 0
+        runs = self.runs
+        i, first = self._hint if 2 * position >= self._hint[1] else (0, 0)
+        while position < first:
+            i -= 1
+            first -= len(runs[i])
+        while i < len(runs) - 1 and position >= first + len(runs[i]):
+            first += len(runs[i])
+            i += 1
+        self._hint = (i, first)
+        return i, position - first
+
+    def drop_run(self, i: int) -> None:
+        """Remove a whole run."""
+        self._hint = (0, 0)
+        del self.runs[i]
 
     def insert(self, i: int, offset: int, item: Item) -> None:
         """Put an item into a run."""
@@ -127,6 +140,7 @@ class Runs(Generic[Item]):
 
     def free(self, count: int) -> bool:
         """Free the equivalent of ``count`` compiled blocks; return whether more is left."""
+        self._hint = (0, 0)
         return free_parts(self.runs, count)
 
 

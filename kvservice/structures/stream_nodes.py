@@ -244,17 +244,6 @@ class Entries(DigestedIdMap[bytes]):
             yield ids
             at = bisect_right(self._firsts, ids[-1])
 
-    def nodes_of(self, position: int, count: int) -> Iterator[tuple[Node, int, int]]:
-        """Yield the nodes that hold ``count`` entries from a position, each with the slice of its entries."""
-        start, at = self._block_at(position)
-        offset = position - start
-        while count > 0 and at < len(self._blocks):
-            node = cast("Node", self._blocks[at])
-            end = min(len(node.ids), offset + count)
-            yield node, offset, end
-            count -= end - offset
-            at, offset = at + 1, 0
-
 
 def from_first(first_id: int, entry_id: int) -> tuple[int, int]:
     """Return an id relative to the node's master id, as the listpack stores it: two signed 64-bit numbers."""

@@ -13,8 +13,6 @@ Leaves to the caller: passing ascending ids to ``add``, and the semantics of com
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
-from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import google_crc32c
@@ -174,7 +172,17 @@ class Group:
 class Stream:
     """One stream."""
 
-    __slots__ = ("added", "deleted_id", "encoding", "entries", "groups", "heap", "idempotence", "last_id")
+    __slots__ = (
+        "_dropped_groups",
+        "added",
+        "deleted_id",
+        "encoding",
+        "entries",
+        "groups",
+        "heap",
+        "idempotence",
+        "last_id",
+    )
 
     def __init__(self) -> None:
         self.entries = Entries()
@@ -191,6 +199,8 @@ class Stream:
         self.heap = EMPTY_BYTES
         """The cost without ``entries`` and ``idempotence``."""
         self.encoding = 0
+        self._dropped_groups: list[Group] | None = None
+        """The groups that ``free`` has yet to free."""
 
     def __len__(self) -> int:
         """Return how many pieces ``items`` has; ``len(stream.entries)`` is what XLEN answers."""
@@ -359,27 +369,22 @@ class Stream:
         new.idempotence = None if self.idempotence is None else self.idempotence.copy()
         return new
 
-    def items(self, first: int = 0, count: int = ALL) -> list[bytes]:
-        """Return pieces from a position on."""
-        found: list[bytes] = []
-        for length, pieces in self._parts():
-            if first < length and count > len(found):
-                found += pieces(first, count - len(found))
-            first = max(0, first - length)
-        return found
+    def items(self) -> list[bytes]:
+        """Return all pieces. They have no positions, because finding one would have to sort the names each time."""
+        return [*self.pieces()]
 
-    def _parts(self) -> Iterator[tuple[int, Callable[[int, int], list[bytes]]]]:
-        """Yield each section of the stream as its number of pieces and a function that returns some of them."""
-        head = _STREAM + _encode([_id_bytes(self.last_id), _id_bytes(self.deleted_id), self.added])
-        yield 1, partial(_part_of, [head])
-        yield len(self.entries), partial(_entries_of, self.entries)
-        for name, group in sorted(self.groups.shared.items()):
-            yield 1, partial(_group_piece, name, group)
-            yield len(group.consumers), partial(_consumers_of, name, group)
-            yield len(group.pending), partial(_deliveries_of, name, group.pending)
+    def pieces(self) -> Iterator[bytes]:
+        """Yield all pieces. The stream must not change meanwhile."""
+        yield _STREAM + _encode([_id_bytes(self.last_id), _id_bytes(self.deleted_id), self.added])
+        for node in self.entries.nodes():
+            yield from _node_pieces(node)
+        groups = self.groups.shared
+        for name in sorted(groups):
+            yield from _group_pieces(name, groups[name])
         if self.idempotence is not None:
-            yield 1, partial(_part_of, [_IDEMPOTENCE + _encode(self.idempotence.head)])
-            yield len(self.idempotence), partial(_producers_of, self.idempotence)
+            yield _IDEMPOTENCE + _encode(self.idempotence.head)
+            for name, ids in self.idempotence.producers():
+                yield _PRODUCER + _encode([name, [(each, _id_bytes(entry_id)) for each, entry_id in ids.items()]])
 
     def extend(self, items: list[bytes]) -> None:
         """Add pieces that ``items`` returned, in order."""
@@ -446,11 +451,15 @@ class Stream:
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped stream; return whether more is left."""
-        large = [name for name, group in self.groups.shared.items() if group.pending.n > blocks]
-        for name in large:
-            if self.groups[name].free(blocks):
+        if self.groups:
+            # Small groups go at once, so that later calls need not look at them again.
+            large = [name for name, group in self.groups.shared.items() if group.pending.n > blocks]
+            self._dropped_groups = [self.groups[name] for name in large]
+            self.groups = NameMap()
+        while self._dropped_groups:
+            if self._dropped_groups[-1].free(blocks):
                 return True
-            self.groups.pop(name)
+            self._dropped_groups.pop()
         if self.idempotence is not None and self.idempotence.free(blocks):
             return True
         return self.entries.free(blocks)
@@ -473,34 +482,22 @@ def entries_among(pieces: list[bytes]) -> list[tuple[int, list[bytes]]]:
     return found
 
 
-def _part_of(pieces: list[bytes], first: int, count: int) -> list[bytes]:
-    return pieces[first : first + count]
-
-
-def _group_piece(name: bytes, group: Group, _first: int, _count: int) -> list[bytes]:
-    return [_GROUP + _encode([name, _id_bytes(group.last_id), group.read])]
-
-
-def _consumers_of(name: bytes, group: Group, first: int, count: int) -> list[bytes]:
+def _group_pieces(name: bytes, group: Group) -> Iterator[bytes]:
+    yield _GROUP + _encode([name, _id_bytes(group.last_id), group.read])
     consumers = group.consumers.shared
-    return [
-        _CONSUMER + _encode([name, each, consumers[each].seen_ms, consumers[each].active_ms])
-        for each in sorted(consumers)[first : first + count]
-    ]
+    for each in sorted(consumers):
+        yield _CONSUMER + _encode([name, each, consumers[each].seen_ms, consumers[each].active_ms])
+    for entry_id, pending in group.pending:
+        kind = _RELEASED if isinstance(pending, Released) else _DELIVERY
+        yield kind + _id_bytes(entry_id) + _encode([name, *pending])
 
 
-def _entries_of(entries: Entries, first: int, count: int) -> list[bytes]:
-    pieces: list[bytes] = []
-    for node, start, end in entries.nodes_of(first, count):
-        if start == 0:
-            kept = (node.fields, _id_bytes(node.first_id), _id_bytes(node.last_id), node.had, node.size)
-            pieces.append(_NODE + _id_bytes(node.ids[0]) + _encode([node.values[0], kept]))
-            start = 1
-        pieces += [
-            _ENTRY + _id_bytes(each) + body
-            for each, body in zip(node.ids[start:end], node.values[start:end], strict=True)
-        ]
-    return pieces
+def _node_pieces(node: Node) -> Iterator[bytes]:
+    ids, bodies = node.ids, node.values
+    kept = (node.fields, _id_bytes(node.first_id), _id_bytes(node.last_id), node.had, node.size)
+    yield _NODE + _id_bytes(ids[0]) + _encode([bodies[0], kept])
+    for entry_id, body in zip(ids[1:], bodies[1:], strict=True):
+        yield _ENTRY + _id_bytes(entry_id) + body
 
 
 def _node_of(piece: bytes) -> tuple[int, bytes, Kept]:
@@ -508,20 +505,6 @@ def _node_of(piece: bytes) -> tuple[int, bytes, Kept]:
     body, (fields, first, last, had, size) = _kept_node(piece[ID_BYTES:])
     kept = Kept(int.from_bytes(first, "big"), fields, int.from_bytes(last, "big"), had, size)
     return int.from_bytes(piece[:ID_BYTES], "big"), body, kept
-
-
-def _deliveries_of(group: bytes, pending: IdMap[PendingEntry], first: int, count: int) -> list[bytes]:
-    return [
-        (_RELEASED if isinstance(each, Released) else _DELIVERY) + _id_bytes(entry_id) + _encode([group, *each])
-        for entry_id, each in pending.items(first, count)
-    ]
-
-
-def _producers_of(idempotence: Idempotence, first: int, count: int) -> list[bytes]:
-    return [
-        _PRODUCER + _encode([name, [(each, _id_bytes(entry_id)) for each, entry_id in ids.items()]])
-        for name, ids in islice(idempotence.producers(first), count)
-    ]
 
 
 def _id_bytes(number: int) -> bytes:

@@ -15,13 +15,14 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from heapq import nsmallest
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 from typing import Any, Final
 
 from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Variants, transaction_fields
+from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.dump import BAD_FORMAT
 from kvservice.commands.internal import transactions
 from kvservice.commands.internal.held_deadlines import (
@@ -36,6 +37,7 @@ from kvservice.commands.internal.held_deadlines import (
 from kvservice.errors import PlanRefused, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
+from kvservice.keyspace.pausing import each_of, paced, pieces
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
@@ -53,7 +55,7 @@ from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
 from persistence.compiled import load
-from replication.feature_level import LEVEL_3
+from replication.feature_level import LEVEL_3, LEVEL_5
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
@@ -65,7 +67,8 @@ KEYS_MAX: Final = 10_000
 """The most keys in one command: the same limit as for the commands of a Txn."""
 RELEASED_KEYS_MAX: Final = 5_000
 RELEASED_SLOTS_MAX: Final = 1024
-"""With these limits, one RELEASE blocks a node for about 20 ms."""
+"""With these limits, one RELEASE takes about 20 ms, unless a single slot has more. It then pauses."""
+UNLIMITED: Final = 1 << 60
 
 EXISTS: Final = "the key exists already (--replace overwrites it)"
 DAMAGED: Final = "its value is damaged or empty"
@@ -267,32 +270,47 @@ def release(ctx: Context, args: Args) -> Reply:
     """Release held expiry times from a slot on, and return the slot at which to continue."""
     db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
     end = min(SLOTS, first + RELEASED_SLOTS_MAX)
+    # Continuing inside a slot has to search it again, which takes quadratic time for the keys of one hash tag.
+    takes_whole_slots = ctx.tables.level >= LEVEL_5
     for slot in range(first, end):
-        found = [(key, due) for key, due in db.expiry_times(slot).items() if 0 <= due - HOLD_MS < HELD_SPAN_MS]
-        # Sorting makes all nodes choose the same keys, whatever the order of their dicts.
-        for key, held_ms in nsmallest(budget, found):
-            if held_ms - HOLD_MS <= ctx.clock.now_ms:
-                dropped(ctx, key)
-            else:
-                db.postpone(key, held_ms, held_ms - HOLD_MS)
-        budget -= len(found)
-        if budget >= 0 and len(db.expiring_hashes):
-            budget -= _release_fields(ctx, slot, budget)
+        limit = UNLIMITED if takes_whole_slots else budget
+        count = _release_keys(ctx, slot, limit) if db.expiry_times(slot) else 0
+        if count <= limit and len(db.expiring_hashes):
+            count += _release_fields(ctx, slot, limit - count)
+        budget -= count
         if budget < 0:
-            return slot
+            return slot + 1 if takes_whole_slots else slot
     return end
+
+
+def _sorted(items: list[Any]) -> Iterator[Any]:
+    """Sort with pauses. All nodes must change the keys in the same order, whatever the order of their dicts."""
+    return chain.from_iterable(paced(Merger().in_order(map(list, pieces(items)), None, False)))
+
+
+def _release_keys(ctx: Context, slot: int, budget: int) -> int:
+    """Release up to ``budget`` expiry times of keys in a slot; return how many were held."""
+    db = ctx.db
+    found = [(key, due) for key, due in each_of(db.expiry_times(slot).items()) if 0 <= due - HOLD_MS < HELD_SPAN_MS]
+    for key, held_ms in islice(_sorted(found), budget):
+        if held_ms - HOLD_MS <= ctx.clock.now_ms:
+            dropped(ctx, key)
+        else:
+            db.postpone(key, held_ms, held_ms - HOLD_MS)
+    return len(found)
 
 
 def _release_fields(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` deadlines of fields in a slot; return how many, or more than that if some are left."""
     db, count = ctx.db, 0
-    for key in sorted([key for key, value in db.values[slot].items() if type(value) is ExpiringHash]):
+    for key in _sorted([key for key, value in each_of(db.values[slot].items()) if type(value) is ExpiringHash]):
         # A key that has expired is still stored on some nodes.
         value = db.get(key)
         if isinstance(value, ExpiringHash) and (ranks := held_ranks(value)):
             value = opened(ctx, key, ExpiringHash)
             cost = value.cost
-            release_fields(value, ranks[: budget - count])
+            for piece in pieces(ranks[: budget - count]):
+                release_fields(value, held_ranks(value)[: len(piece)])
             closed(ctx, key, value, cost)
             count += len(ranks)
             if count > budget:

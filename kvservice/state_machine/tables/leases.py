@@ -21,8 +21,7 @@ Reference: etcd's leases.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -33,6 +32,7 @@ from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.locks import Lock, Locks
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
+from kvservice.structures.id_map import FULL, IdMap
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -74,6 +74,8 @@ class LeaseTable:
     def __init__(self) -> None:
         self._leases: dict[int, Lease] = {}
         """In creation order, which is also the order of their numbers."""
+        self._numbers: IdMap[None] = IdMap()
+        """Their numbers, in which a page of a listing finds its start."""
         self._places: dict[Place, int] = {}
         """The lease that each key was attached to. Some of these keys are detached by now."""
         self._attached: dict[int, dict[Place, None]] = {}
@@ -112,6 +114,7 @@ class LeaseTable:
 
     def _add(self, lease: Lease) -> None:
         self._leases[lease.number] = lease
+        self._numbers.put(lease.number, None)
         self._digest += lease.digest
         heappush(self._deadlines, (lease.deadline_ms, lease.number))
 
@@ -144,6 +147,7 @@ class LeaseTable:
     def _forget(self, number: int) -> list[bytes]:
         """Remove a lease; return the locks that it released."""
         self._digest -= self._leases.pop(number).digest
+        self._numbers.pop(number)
         for place in [*self._attached.get(number, ())]:
             self._detach(place)
         for _ in range(2):
@@ -160,10 +164,11 @@ class LeaseTable:
         lease = self._leases.get(number)
         return lease is not None and lease.deadline_ms <= stamp_ms
 
-    def behind(self, number: int) -> list[Lease]:
-        """Return all leases with a greater number, in order; some may have expired."""
-        leases = [*self._leases.values()]
-        return leases[bisect_right(leases, number, key=lambda lease: lease.number) :]
+    def behind(self, number: int) -> Iterator[Lease]:
+        """Yield the leases with a greater number, in order; some may have expired."""
+        while page := self._numbers.between(number + 1, self._numbers.last or 0, FULL):
+            yield from [self._leases[each] for each, _ in page]
+            number = page[-1][0]
 
     # -- keys ---------------------------------------------------------------------------------------------------------
 
@@ -338,7 +343,7 @@ class LeaseTable:
     def take(self, other: LeaseTable) -> None:
         """Replace the content with that of another table."""
         self._leases, self._places, self._attached = other._leases, other._places, other._attached
-        self._last_number, self._deadlines = other._last_number, other._deadlines
+        self._last_number, self._deadlines, self._numbers = other._last_number, other._deadlines, other._numbers
         self._digest, self.bytes_used = other._digest, other.bytes_used
         self.locks.take(other.locks)
         self.on_due()

@@ -204,7 +204,7 @@ class Entries:
         return made
 
     def _lease(self):
-        leases = self.machine.tables.of(LeaseTable).behind(0)
+        leases = [*self.machine.tables.of(LeaseTable).behind(0)]
         return b"%d" % (self.pick(leases).number if leases else 1)
 
     def _exec(self, name):

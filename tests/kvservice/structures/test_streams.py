@@ -9,6 +9,7 @@ import pytest
 
 from kvservice.structures import stream_nodes
 from kvservice.structures.id_map import IdMap
+from kvservice.structures.paging import pages_of
 from kvservice.structures.stream_nodes import CompressedNode
 from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_of, entries_among, texts_in
 
@@ -92,8 +93,8 @@ def test_a_stream_comes_out_of_its_pieces_as_it_was() -> None:
     digest, cost = stream.digest(), stream.cost
     stream.drop_first(500)
     stream.remove_group(b"a")
-    for first in range(0, len(copy), 37):
-        again.extend(copy.items(first, 37))
+    for page in pages_of(copy, 37):
+        again.extend(page)
     assert (again.digest(), again.cost, len(again)) == (digest, cost, len(copy))
     assert again.between(0, ID_MAX) == copy.between(0, ID_MAX) == entries_among(copy.items())
     assert again.digest() != stream.digest()

@@ -14,6 +14,7 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.structures import Stream
+from kvservice.structures.paging import pages_of
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.resp2 import encode_reply
 from tests.kvservice.commands.streams.test_beside_redis_8 import FUTURE_MS, some_call
@@ -152,8 +153,8 @@ def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) ->
     for _ in range(400):
         stream = stream_in(running)
         pieces, copy, again = stream.items(), stream.copy(), Stream()
-        for first in range(0, len(stream), 7):
-            again.extend(stream.items(first, 7))
+        for page in pages_of(stream, 7):
+            again.extend(page)
         loaded.databases[0].set(b"s", again)
         call = some_call(rng, stream.last_id & 0xFFFF)
         if rng.random() < 0.2:

@@ -174,7 +174,7 @@ def test_a_snapshot_has_the_deadlines_of_the_moment_it_began(owner: Owner) -> No
     while (chunk := walk.next_slice(1_000)) is not None:
         loader.load(chunk)
     assert (fresh.databases[0].expires[slot_of(b"k")] or {})[b"k"] == deadline_ms
-    assert fresh.tables.of(leases.LeaseTable).behind(0) == [leases.Lease(owner.number, TTL_MS, deadline_ms or 0)]
+    assert [*fresh.tables.of(leases.LeaseTable).behind(0)] == [leases.Lease(owner.number, TTL_MS, deadline_ms or 0)]
 
 
 def test_a_node_that_gets_the_state_of_another_goes_on_alike(owner: Owner) -> None:
@@ -192,7 +192,7 @@ def test_a_node_that_gets_the_state_of_another_goes_on_alike(owner: Owner) -> No
     replayed(owner.bench, copy, index)
     assert copy.is_equal(owner.bench.machine)
     assert copy_of(copy).is_equal(owner.bench.machine)
-    assert copy.tables.of(leases.LeaseTable).behind(0)[0].number == owner.number
+    assert next(copy.tables.of(leases.LeaseTable).behind(0)).number == owner.number
 
 
 def test_the_digest_is_that_of_the_content_whatever_led_to_it(owner: Owner) -> None:

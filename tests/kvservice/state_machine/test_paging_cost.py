@@ -1,0 +1,145 @@
+"""Reading a value or a table page by page takes work in proportion to its size: no page starts from the beginning."""
+
+from __future__ import annotations
+
+import builtins
+import tracemalloc
+from itertools import chain
+
+import pytest
+
+from kvservice.commands.base.sliced_reads import at_once
+from kvservice.commands.generic.dump import dumped
+from kvservice.commands.internal import importing, leases
+from kvservice.commands.internal.held_deadlines import HOLD_MS, held_field
+from kvservice.keyspace.encoding_limits import EncodingLimits
+from kvservice.keyspace.slots import slot_of
+from kvservice.state_machine import debug_digest, parcels
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SnapshotSlot
+from kvservice.state_machine.tables.leases import LeaseTable
+from kvservice.structures import COLLECTIONS, fallback, paging, runs, streams
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from tests.harness.inprocess import START_MS, InProcess
+from tests.harness.work import steps_of
+
+PAGE = 4
+SHAPES = {
+    "list": ["RPUSH k element{0}{1}"],
+    "hash": ["HSET k field{0} {1}"],
+    "expiring hash": ["HSETEX k EX 100 FIELDS 1 field{0} {1}"],
+    "set": ["SADD k member{0}{1}"],
+    "sorted set": ["ZADD k {0} member{0}{1}"],
+    "entries": ["XADD k * f {1}"],
+    "groups": ["XGROUP CREATE k g{0} 0 MKSTREAM"],
+    "consumers": ["XGROUP CREATE k g 0 MKSTREAM", "XGROUP CREATECONSUMER k g c{0}"],
+    "pending entries": ["XGROUP CREATE k g 0 MKSTREAM", "XADD k * f v", "XREADGROUP GROUP g c STREAMS k >"],
+    "producers": ["XADD k IDMP p{0} id * f v"],
+}
+
+
+def value_of(shape: str, count: int):
+    node = InProcess()
+    for number in range(count):
+        for line in SHAPES[shape]:
+            node.say(line.format(number, "x" * 200))
+    return node.databases[0].get(b"k")
+
+
+def snapshot(value, elements_max: int = PAGE):
+    slot = SnapshotSlot(0, 0, {b"k": value}, None, NEWEST_LEVEL)
+    return [part.others[0][2][1] for part in iter(lambda: slot.next_part(elements_max), None)]
+
+
+READERS = {
+    "snapshot": snapshot,
+    "slot move": lambda value: [*parcels._pieces_of(value, NEWEST_LEVEL)],
+    "digest": lambda value: at_once(debug_digest.digesting(value, has_expiry=False)),
+    "dump and export": lambda value: dumped(value, EncodingLimits({})),
+}
+
+
+def test_every_collection_has_a_shape() -> None:
+    assert {type(value_of(shape, 1)) for shape in SHAPES} == COLLECTIONS
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_four_times_the_elements_take_four_times_the_work(shape: str, monkeypatch) -> None:
+    monkeypatch.setattr(parcels, "PIECE", PAGE)
+    monkeypatch.setattr(debug_digest, "PIECE", PAGE)
+    # A sort counts as one step, unless its input passes through Python.
+    monkeypatch.setattr(builtins, "sorted", lambda items, sort=sorted, **how: sort((each for each in items), **how))
+    small, large = value_of(shape, 100), value_of(shape, 400)
+    assert [*chain.from_iterable(snapshot(large))] == large.items()
+    for name, read in READERS.items():
+        assert steps_of(lambda read=read: read(large)) < 5 * steps_of(lambda read=read: read(small)), name
+
+
+def test_an_element_that_does_not_fit_into_a_piece_is_not_read_again(monkeypatch) -> None:
+    stream, encoded, encode = streams.Stream(), [], streams._id_bytes
+    for entry_id in range(1, 41):
+        stream.add(entry_id, [b"f", bytes(CHUNK_BYTES)])
+    monkeypatch.setattr(streams, "_id_bytes", lambda number: encoded.append(number) or encode(number))
+    stream.items()
+    once = len(encoded)
+    assert [*map(len, snapshot(stream, 500))] == [1] * 41
+    assert len(encoded) == 2 * once
+
+
+def test_a_list_is_never_read_far_from_its_head(monkeypatch) -> None:
+    """The compiled list walks over its blocks to find a position."""
+    positions, items = [], fallback.List.items
+    monkeypatch.setattr(paging, "List", fallback.List)
+    monkeypatch.setattr(fallback.List, "items", lambda *call: positions.append(call[1]) or items(*call))
+    value, texts = fallback.List(), [b"%d" % number for number in range(5 * PAGE * paging.LIST_PAGES + 1)]
+    value.extend(texts)
+    assert [*chain.from_iterable(paging.pages_of(value, PAGE))] == texts == items(value)
+    assert max(positions) < PAGE * paging.LIST_PAGES
+
+
+@pytest.mark.parametrize("order", [iter, reversed])
+def test_the_python_collections_find_a_page_from_the_one_before(order, monkeypatch) -> None:
+    monkeypatch.setattr(runs, "FULL", PAGE)
+
+    def work(count: int) -> int:
+        value = fallback.List()
+        value.extend([b"x"] * count)
+        return steps_of(lambda: [value.items(first, PAGE) for first in order(range(0, count, PAGE))])
+
+    assert work(1600) < 5 * work(400)
+
+
+def test_freeing_a_stream_looks_at_its_small_groups_once() -> None:
+    def work(count: int) -> int:
+        stream = value_of("groups", count)
+        for entry_id in range(1, count):
+            stream.add(entry_id, [b"f", b"v"], 1)
+        return steps_of(lambda: [*iter(lambda: stream.free(1), False)])
+
+    assert work(400) < 5 * work(100)
+
+
+def test_a_page_of_leases_does_not_copy_them_all() -> None:
+    node = InProcess()
+    table = node.context.tables.of(LeaseTable)
+    numbers = [table.grant(1000, START_MS).number for _ in range(20_000)]
+    table.end(numbers.pop(102), START_MS)
+    page = [leases.LIST, b"%d" % numbers[99], b"250"]
+    tracemalloc.start()
+    try:
+        assert node.table.spec_for(page).run(node.context, page) == numbers[100:350]
+        assert tracemalloc.get_traced_memory()[1] < 4 * len(numbers)
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("level", "passes"), [(LEVEL_4, 6), (NEWEST_LEVEL, 1)])
+def test_held_expiry_times_of_one_slot_are_released_in_one_pass(level: int, passes: int, monkeypatch) -> None:
+    monkeypatch.setattr(importing, "RELEASED_KEYS_MAX", 10)
+    node, slot = InProcess(level=level), slot_of(b"t")
+    for number in range(30):
+        node.say(f"SET {{t}}{number} v PXAT {HOLD_MS + START_MS + 500}")
+        node.say(f"HSETEX t PXAT {held_field(START_MS + 500)} FIELDS 1 {number} v")
+    replies = [importing.release(node.context, [importing.RELEASE, b"%d" % slot]) for _ in range(passes)]
+    assert [reply > slot for reply in replies] == [False] * (passes - 1) + [True]
+    for number in range(30):
+        assert (node.say(f"PTTL {{t}}{number}"), node.say(f"HPTTL t FIELDS 1 {number}")) == (500, [500])
