@@ -1,7 +1,7 @@
 // The client: one connection a node, made when it is first asked.
 
 import { type Answer, Collections, type Unary } from './collections.js';
-import { type Call, Connections } from './connections.js';
+import { type Bounds, Connections } from './connections.js';
 import type { StatusResponse__Output } from './generated/redan/cluster/v1/StatusResponse.js';
 import type { CompareAndSwapResponse__Output } from './generated/redan/kv/v1/CompareAndSwapResponse.js';
 import type { DeleteRangeResponse__Output } from './generated/redan/kv/v1/DeleteRangeResponse.js';
@@ -78,14 +78,14 @@ export interface SetOptions {
 export type ReadMode = 'linearizable' | 'stale';
 
 /**
- * Options for the calls of a client; pass them to `client.with`. `signal` and `timeout` do not apply to `pipeline`,
- * `status` and `lease`, and `timeout` does not apply to `watch`.
+ * Options for the calls of a client; pass them to `client.with`. `timeout` does not apply to `watch`, and neither it
+ * nor `signal` applies to renewing and releasing a lease.
  */
 export interface CallOptions {
   readMode?: ReadMode;
   /** Cancels calls when it is aborted. A cancelled write may still be applied. */
   signal?: AbortSignal;
-  /** The timeout of a whole call, including its retries, in ms. */
+  /** The timeout of a whole call, including its retries, in ms. For a pipeline it starts again with each progress. */
   timeout?: number;
 }
 
@@ -167,7 +167,7 @@ export class Client extends Collections {
   readonly #requestIds: boolean;
   /** What requests begin with. */
   readonly #scope: Scope;
-  readonly #how: Pick<Call, 'limits' | 'signal'> = {};
+  readonly #how: Bounds = {};
 
   /** Create a client, given the host:port addresses of one or more nodes. It connects on the first call. */
   constructor(addresses: string | readonly string[], options?: ClientOptions);
@@ -444,7 +444,7 @@ export class Client extends Collections {
 
   /** Return an empty pipeline: commands that are sent together, which is by far the fastest way to send many. */
   pipeline(): Pipeline {
-    return new Pipeline(this.#connections, this.#scope, this.#requestIds);
+    return new Pipeline(this.#connections, this.#scope, this.#requestIds, this.#how);
   }
 
   /** Return an empty transaction: commands that run atomically, depending on conditions on keys. */
@@ -468,7 +468,7 @@ export class Client extends Collections {
    * 30 days.
    */
   lease(ttl: number): Promise<Lease> {
-    return Lease.grant(this.#connections, ttl, this.newId());
+    return Lease.grant(this.#connections, ttl, this.newId(), this.#how);
   }
 
   /** Return the state of a lease; throw LeaseLostError if it has ended. */
@@ -523,7 +523,7 @@ export class Client extends Collections {
 
   /** Return the status of the cluster, as one of its nodes sees it. */
   status(): Promise<StatusResponse__Output> {
-    return this.#connections.status();
+    return this.#connections.status(this.#how);
   }
 
   /** Return the identity of a new write, empty if writes get none. */

@@ -38,6 +38,14 @@ export interface Call {
   limits?: Limits | undefined;
 }
 
+/** What `client.with` sets for every call. */
+export type Bounds = Pick<Call, 'limits' | 'signal'>;
+
+/** Wait; throw the signal's reason as soon as it is aborted. */
+async function wait(ms: number, signal: AbortSignal | undefined): Promise<void> {
+  await sleep(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
+}
+
 export class Connections {
   readonly metadata = new Metadata();
   readonly limits: Limits;
@@ -79,8 +87,8 @@ export class Connections {
   }
 
   /** Return the attempts of a call that begins now. */
-  attempts(onlyReads = false, waits = 0, limits = this.limits): Attempts {
-    return new Attempts(limits, Date.now(), onlyReads, waits);
+  attempts(onlyReads = false, waits = 0, { limits = this.limits, signal }: Bounds = {}): Attempts {
+    return new Attempts(limits, Date.now(), onlyReads, waits, signal);
   }
 
   /** Return the nodes to ask for the leader, in order. */
@@ -89,30 +97,30 @@ export class Connections {
   }
 
   /** Return the status of the cluster, as one of its nodes sees it. */
-  async status(): Promise<StatusResponse__Output> {
-    const attempts = this.attempts(true);
+  async status(bounds: Bounds): Promise<StatusResponse__Output> {
+    const attempts = this.attempts(true, 0, bounds);
     for (;;) {
       let last = new RedanError('nobody was asked');
       for (const address of this.#routes.candidates(Date.now())) {
         try {
-          return await this.askStatus(address, attempts.limit(Date.now()));
+          return await this.askStatus(address, attempts.limit(Date.now()), bounds.signal);
         } catch (failure) {
+          bounds.signal?.throwIfAborted();
           last = failure as RedanError;
           if (!(last instanceof RedanError) || last instanceof RequestError) throw last;
           this.#routes.failed(address, Date.now());
         }
       }
-      await sleep(attempts.pauseAfter(last, Date.now(), true));
+      await wait(attempts.pauseAfter(last, Date.now(), true), bounds.signal);
     }
   }
 
   /** Make a call, as often as is safe. */
   async invoke<Response extends Answer>(call: Unary<Response>, how: Call): Promise<Response> {
     const { runsOnce, signal } = how;
-    const attempts = this.attempts(runsOnce === 'read', how.waits, how.limits);
+    const attempts = this.attempts(runsOnce === 'read', how.waits, how);
     for (;;) {
       const address = await this.find(attempts);
-      signal?.throwIfAborted();
       try {
         const kv = this.kv(address);
         const response = await this.#once<Response>(
@@ -123,7 +131,6 @@ export class Connections {
         this.#routes.answered(response.header);
         return response;
       } catch (failure) {
-        signal?.throwIfAborted();
         await this.pause(attempts, address, failure, runsOnce !== false);
       }
     }
@@ -135,6 +142,7 @@ export class Connections {
     signal?: AbortSignal,
   ): Promise<Response> {
     return new Promise((resolve, reject) => {
+      signal?.throwIfAborted();
       const cancel = (): void => running.cancel();
       const running = call({ deadline: Date.now() + limit }, (failure, response) => {
         signal?.removeEventListener('abort', cancel);
@@ -147,9 +155,10 @@ export class Connections {
 
   /** Wait until the next attempt; throw the error to report if there is none. */
   async pause(attempts: Attempts, address: string, failure: unknown, runsOnce: boolean): Promise<void> {
+    attempts.signal?.throwIfAborted();
     if (!(failure instanceof RedanError)) throw failure;
     if (isNodeAtFault(failure)) this.#routes.failed(address, Date.now());
-    await sleep(attempts.pauseAfter(failure, Date.now(), runsOnce));
+    await wait(attempts.pauseAfter(failure, Date.now(), runsOnce), attempts.signal);
   }
 
   /** Return the node to ask: the leader, if any reachable node knows it. */
@@ -158,9 +167,10 @@ export class Connections {
     const candidates = this.#routes.candidates(Date.now());
     for (const address of candidates) {
       try {
-        const said = await this.askStatus(address, attempts.probe(Date.now()));
+        const said = await this.askStatus(address, attempts.probe(Date.now()), attempts.signal);
         return this.#routes.learned(address, said, Date.now());
       } catch (failure) {
+        attempts.signal?.throwIfAborted();
         if (!(failure instanceof RedanError)) throw failure;
         if (failure instanceof RequestError) {
           // A user may lack the right to Status. Any node passes calls on to the leader.
@@ -174,9 +184,9 @@ export class Connections {
   }
 
   /** Return the status of the cluster, as one node sees it. */
-  askStatus(address: string, limit: number): Promise<StatusResponse__Output> {
+  askStatus(address: string, limit: number, signal?: AbortSignal): Promise<StatusResponse__Output> {
     const { cluster } = this.#node(address);
-    return this.#once(limit, (options, callback) => cluster.status({}, this.metadata, options, callback));
+    return this.#once(limit, (options, callback) => cluster.status({}, this.metadata, options, callback), signal);
   }
 
   /** Return the stub of a node. */

@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Unary } from './collections.js';
-import type { Call, Connections } from './connections.js';
+import type { Bounds, Call, Connections } from './connections.js';
 import { LeaseLostError, LockHeldError, NotAppliedError, OutcomeUnknownError } from './errors.js';
 import type { LeaseGrantResponse__Output } from './generated/redan/kv/v1/LeaseGrantResponse.js';
 import type { LeaseKeepAliveResponse__Output } from './generated/redan/kv/v1/LeaseKeepAliveResponse.js';
@@ -46,11 +46,11 @@ export class Lease implements AsyncDisposable {
   #timer: NodeJS.Timeout | undefined;
 
   /** @internal */
-  static async grant(connections: Connections, ttl: number, requestId: string): Promise<Lease> {
+  static async grant(connections: Connections, ttl: number, requestId: string, bounds: Bounds): Promise<Lease> {
     const request = { ttl: duration(ttl), requestId };
     const asked = performance.now();
     const call: Unary<LeaseGrantResponse__Output> = (kv, ...rest) => kv.leaseGrant(request, ...rest);
-    return new Lease(connections, await connections.invoke(call, { runsOnce: requestId !== '' }), asked);
+    return new Lease(connections, await connections.invoke(call, { ...bounds, runsOnce: requestId !== '' }), asked);
   }
 
   private constructor(connections: Connections, granted: LeaseGrantResponse__Output, asked: number) {
@@ -154,7 +154,7 @@ export class Lock implements AsyncDisposable {
     requestId: string,
   ): Promise<Lock> {
     const { ttl = 10_000, wait = Infinity, signal, limits } = options;
-    const lease = options.lease ?? (await Lease.grant(connections, ttl, requestId));
+    const lease = options.lease ?? (await Lease.grant(connections, ttl, requestId, { signal, limits }));
     const ends = performance.now() + wait;
     try {
       for (;;) {

@@ -3,7 +3,7 @@
 
 import { type Metadata, type ServiceError, status } from '@grpc/grpc-js';
 
-import type { Connections } from './connections.js';
+import type { Bounds, Connections } from './connections.js';
 import { errorOfCall, OutcomeUnknownError, RedanError } from './errors.js';
 import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
 import type { PipelineResponse__Output } from './generated/redan/kv/v1/PipelineResponse.js';
@@ -97,33 +97,40 @@ export interface Scope {
 export class Pipeline extends Commands {
   readonly #connections: Connections;
   readonly #scope: Scope;
+  readonly #bounds: Bounds;
 
   /** @internal */
-  constructor(connections: Connections, scope: Scope, requestIds: boolean) {
+  constructor(connections: Connections, scope: Scope, requestIds: boolean, bounds: Bounds) {
     super(requestIds);
+    this.#bounds = bounds;
     this.#connections = connections;
     this.#scope = scope;
   }
 
   /**
    * Send the queued commands and return their results in order; the pipeline is empty afterwards. Throws the first
-   * error of a command, unless throwErrors is false: then errors are among the results.
+   * error of a command, unless throwErrors is false: then errors are among the results. An aborted signal always
+   * throws its reason, and the writes may still be applied.
    */
   async execute(options: { throwErrors?: boolean } = {}): Promise<Reply[]> {
     const queued = this.queued;
     this.queued = [];
     const client = this.#connections;
     const batches = new Batches(queued, this.#scope);
-    let attempts = client.attempts();
+    const { signal } = this.#bounds;
+    let attempts = client.attempts(false, 0, this.#bounds);
     while (batches.waiting.length > 0) {
       const before = batches.waiting.length;
       const address = await client.find(attempts);
+      signal?.throwIfAborted();
       let error: RedanError | null = null;
       try {
-        error = await batches.send(client.kv(address), client.metadata, attempts.limit(Date.now()));
-        if (batches.waiting.length < before) attempts = client.attempts(); // the time limit is one for going on
+        error = await batches.send(client.kv(address), client.metadata, attempts.limit(Date.now()), signal);
+        // The timeout limits the time without progress, because a pipeline may have any length.
+        if (batches.waiting.length < before) attempts = client.attempts(false, 0, this.#bounds);
         if (error !== null) await client.pause(attempts, address, error, batches.runsOnce());
       } catch (failure) {
+        signal?.throwIfAborted();
         if (!(failure instanceof RedanError)) throw failure;
         batches.gaveUp(error ?? failure);
         break;
@@ -171,7 +178,7 @@ class Batches {
   }
 
   /** Send a part of what waits over one stream; return why some of it has to be sent again, null if nothing has. */
-  send(kv: KVServiceClient, metadata: Metadata, limit: number): Promise<RedanError | null> {
+  send(kv: KVServiceClient, metadata: Metadata, limit: number, signal?: AbortSignal): Promise<RedanError | null> {
     const messages = this.#messages();
     const again: number[] = [];
     let answered = 0;
@@ -179,10 +186,13 @@ class Batches {
     let why: RedanError | null = null;
     return new Promise((resolve) => {
       const stream = kv.pipeline(metadata, { deadline: Date.now() + limit });
+      const cancel = (): void => stream.cancel();
+      signal?.addEventListener('abort', cancel);
       let isOver = false;
       const end = (failure: RedanError | null): void => {
         if (isOver) return;
         isOver = true;
+        signal?.removeEventListener('abort', cancel);
         this.waiting = [...again, ...this.waiting.slice(sent)];
         if (failure !== null) for (const position of messages.slice(answered).flat()) this.#failed(position, failure);
         stream.cancel();

@@ -75,12 +75,15 @@ export class Attempts {
   readonly #ends: number;
   readonly #onlyReads: boolean;
   readonly #waits: number;
+  /** Ends the call, also while it looks for the leader or waits for a retry. */
+  readonly signal: AbortSignal | undefined;
   #failed = 0;
   /** What the last attempt of unknown outcome failed with. */
   #unknown: OutcomeUnknownError | undefined;
 
   /** `waits` is how many ms a node may wait before it answers; they are added to the timeouts. */
-  constructor(limits: Limits, now: number, onlyReads = false, waits = 0) {
+  constructor(limits: Limits, now: number, onlyReads = false, waits = 0, signal?: AbortSignal) {
+    this.signal = signal;
     this.#limits = limits;
     this.#waits = waits;
     this.#ends = now + limits.timeout + waits;

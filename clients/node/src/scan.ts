@@ -4,7 +4,7 @@
 
 import type { ServiceError } from '@grpc/grpc-js';
 
-import type { Call, Connections } from './connections.js';
+import type { Bounds, Connections } from './connections.js';
 import { errorOfCall, OutcomeUnknownError, type RedanError } from './errors.js';
 import type { ScanEntry__Output } from './generated/redan/kv/v1/ScanEntry.js';
 import type { ScanStreamRequest } from './generated/redan/kv/v1/ScanStreamRequest.js';
@@ -15,12 +15,13 @@ import type { Attempts } from './policy.js';
 export async function* streamed(
   connections: Connections,
   request: ScanStreamRequest,
-  { limits, signal }: Pick<Call, 'limits' | 'signal'>,
+  bounds: Bounds,
 ): AsyncGenerator<ScanEntry__Output> {
+  const { signal } = bounds;
   let attempts: Attempts | undefined;
   let pageToken = '';
   for (;;) {
-    const address = await connections.find(attempts ?? connections.attempts(true, 0, limits));
+    const address = await connections.find(attempts ?? connections.attempts(true, 0, bounds));
     signal?.throwIfAborted();
     const stream = connections.kv(address).scanStream({ ...request, pageToken }, connections.metadata);
     stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
@@ -41,7 +42,7 @@ export async function* streamed(
       cancel();
     }
     signal?.throwIfAborted();
-    attempts ??= connections.attempts(true, 0, limits);
+    attempts ??= connections.attempts(true, 0, bounds);
     await connections.pause(attempts, address, error, true);
   }
 }

@@ -31,6 +31,9 @@ export const wrongType = refusal(status.FAILED_PRECONDITION, 'WRONG_TYPE', 'reje
 export const wrongPassword = refusal(status.UNAUTHENTICATED, 'WRONG_PASSWORD', 'rejected');
 export const connectionLost = refusal(status.UNAVAILABLE);
 
+/** The node never answers this request. */
+export const silence = {};
+
 export class Node {
   address = '';
   /** Requests of KVService, in order. */
@@ -62,6 +65,7 @@ export async function serve(): Promise<Node> {
   const server = new Server();
   const unary = (call: any, callback: any): void => {
     const answer = node.answer(call.request, call.metadata);
+    if (answer === silence) return;
     if ('details' in answer) callback(answer);
     else callback(null, answer);
   };
@@ -70,7 +74,9 @@ export async function serve(): Promise<Node> {
     call.on('data', (request: any) => {
       if (isOver) return;
       const answer = node.answer(request, call.metadata);
-      if (answer === null) {
+      if (answer === silence) {
+        isOver = true;
+      } else if (answer === null) {
         isOver = true;
         call.end();
       } else if ('details' in answer) {
@@ -102,7 +108,8 @@ export async function serve(): Promise<Node> {
     ...Object.fromEntries(Object.keys(ClusterService.service).map((name) => [name, unary])),
     Status: (_call: any, callback: any) => {
       node.statusCalls += 1;
-      callback(null, node.status());
+      const answer = node.status();
+      if (answer !== silence) callback(null, answer);
     },
   } as never);
   await new Promise<void>((resolve, reject) => {
