@@ -48,14 +48,14 @@ def measured_in_python(reply: Reply, seen: set[int] | None = None) -> int:
     return total
 
 
-_measured: Final[Callable[[Reply, set[int] | None], int]] = _compiled.measured if _compiled else measured_in_python
+measured: Final[Callable[[Reply, set[int] | None], int]] = _compiled.measured if _compiled else measured_in_python
 size_of: Final[Callable[[Reply], int]] = _compiled.measured if _compiled else measured_in_python
 """Returns the approximate encoded size of a reply. Hot path."""
 
 
 def memory_of(reply: Reply) -> int:
     """Estimate the memory that an unencoded reply holds. Repeated values, as from MGET, are counted once."""
-    return _measured(reply, set())
+    return measured(reply, set())
 
 
 def slices_of(replies: list[Reply]) -> Iterator[tuple[list[Reply], bool]]:

@@ -153,6 +153,7 @@ class Context:
         """
         if elements >= LONG_ELEMENTS and self.on_long is not None:
             self.on_long()
+            self.replies.expects_long = True
 
     def missed(self, key: bytes) -> None:
         """Count a key that a command wanted to read and did not find."""

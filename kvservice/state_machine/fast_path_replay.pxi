@@ -123,11 +123,14 @@ cdef class Replayer:
         if known.is_skipped:
             return 0
         self._calls._context.db = database
-        if self._calls.call(&known.spec, args) is NotImplemented:
+        reply = self._calls.call(&known.spec, args)
+        if reply is NotImplemented:
             raise AssertionError(f"{args[0]!r} asks for a log entry while one is applied")
         if self._calls._answers:
             # The reply may be large, so it is not kept until the end of the entry.
             self._add_to_digest()
+            if isinstance(reply, list) and self._machine.replies.expects_long:
+                self._machine.discard_long_reply(<object>known.spec.command, reply)
         return 0
 
     cdef int _add_to_digest(self) except -1:

@@ -27,6 +27,7 @@ from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL,
 from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError, PartlyApplied
 from kvservice.state_machine.digest import ChainState, StateDigests
+from kvservice.state_machine.large_replies import discard
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
 from kvservice.state_machine.same_slots import have_same
@@ -383,9 +384,18 @@ class Machine:
         if spec.is_write:
             self.digests.answered((reply,))
             if self.replies.left < 0:
+                if self.replies.expects_long:
+                    self.discard_long_reply(spec, reply)
                 return DROPPED
         self.replies.spend(self.context.db, args, reply)
         return reply
+
+    def discard_long_reply(self, spec: CommandSpec, reply: Reply) -> None:
+        """Free the reply of a long write with pauses, because no client will get it."""
+        self.replies.expects_long = False
+        # An internal command may have passed its reply on, as REDAN.WAIT does to a blocked client.
+        if not self.table.is_internal(spec.name.upper().encode()):
+            discard(reply)
 
     def select(self, db: int) -> Context:
         """Return the context, with database ``db`` selected."""

@@ -21,6 +21,7 @@ from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
 from kvservice.protocol.table import Args
+from kvservice.state_machine.large_replies import measure
 
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
 """The default of ``output_buffer_bytes_max``."""
@@ -34,11 +35,13 @@ DROPPED: Final = ErrorReply(WriteReplyDropped())
 class ReplyBudget:
     """The budget of the commands that run now."""
 
-    __slots__ = ("bytes_max", "left")
+    __slots__ = ("bytes_max", "expects_long", "left")
 
     def __init__(self) -> None:
         self.bytes_max = self.left = DEFAULT_BYTES
         """``left`` is negative once the budget is used up."""
+        self.expects_long = False
+        """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
 
     def renew(self) -> None:
         """Reset the budget for the next client's commands."""
@@ -55,6 +58,10 @@ class ReplyBudget:
 
     def spend(self, db: Database, args: Args, reply: Reply) -> None:
         """Charge a reply to the budget, unless it is the same object as the stored string; hot."""
+        if self.expects_long and type(reply) is not bytes:
+            self.expects_long = False
+            self.left -= measure(reply, set()).size_bytes
+            return
         size = size_of(reply)
         if size >= SHARED_BYTES_MIN:
             if type(reply) is bytes and len(args) > 1 and db.peek(args[1]) is reply:

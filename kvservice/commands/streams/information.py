@@ -25,7 +25,7 @@ from kvservice.commands.streams.ids import entries_shown, shown
 from kvservice.commands.streams.progress import lag_of
 from kvservice.commands.streams.reading import entries_after
 from kvservice.errors import RequestError
-from kvservice.keyspace.pausing import paced, pieces
+from kvservice.keyspace.pausing import each, paced, pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -71,6 +71,10 @@ def _first_of(pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
         yield from pending.items(places[0], len(places)) if places else ()
 
 
+def _in_name_order(named: Mapping[bytes, Item]) -> Iterator[tuple[bytes, Item]]:
+    return ((name, named[name]) for name in each(sorted(named)))
+
+
 def _about_producers(ctx: Context, idempotence: Idempotence) -> dict[Reply, Reply]:
     ctx.expect(len(idempotence) * idempotence.ids_max)
     is_live = idempotence.lowest_id(ctx.clock.now_ms).__le__
@@ -95,9 +99,9 @@ def _whole_group(ctx: Context, stream: Stream, name: bytes, group: Group, count:
         b"lag": lag_of(stream, group, ctx.tables.level),
         b"pel-count": len(group.pending),
         **released,
-        b"pending": [[shown(entry_id), each.consumer, each.time_ms, each.times] for entry_id, each in pending],
+        b"pending": [[shown(entry_id), last.consumer, last.time_ms, last.times] for entry_id, last in pending],
         b"consumers": [
-            _whole_consumer(group, each, consumer, count) for each, consumer in sorted(group.consumers.shared.items())
+            _whole_consumer(group, owner, consumer, count) for owner, consumer in _in_name_order(group.consumers.shared)
         ],
     }
 
@@ -210,10 +214,11 @@ def about_stream(ctx: Context, args: Args) -> Reply:
             b"first-entry": first[0] if first else None,
             b"last-entry": last[0] if last else None,
         }
-    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.shared.values()])))
+    groups = stream.groups.shared.values()
+    ctx.expect(sum([1 + len(group.consumers) + min(count, len(group.pending)) for group in groups]))
     return figures | {
         b"entries": entries_after(ctx, stream, 0, count),
         b"groups": [
-            _whole_group(ctx, stream, name, group, count) for name, group in sorted(stream.groups.shared.items())
+            _whole_group(ctx, stream, name, group, count) for name, group in _in_name_order(stream.groups.shared)
         ],
     }

@@ -97,10 +97,10 @@ def xpending(ctx: Context, args: Args) -> Reply:
     first, last = group.pending.first, group.pending.last
     if first is None or last is None:
         return [0, None, None, NULL_ARRAY]
+    consumers = group.consumers.shared
+    ctx.expect(len(consumers))
     shares: list[Reply] = [
-        [name, b"%d" % len(consumer.pending)]
-        for name, consumer in sorted(group.consumers.shared.items())
-        if consumer.pending
+        [name, b"%d" % count] for name in each(sorted(consumers)) if (count := len(consumers[name].pending))
     ]
     return [len(group.pending), shown(first), shown(last), shares]
 
