@@ -218,6 +218,13 @@ def test_pages_of_a_collection_have_each_entry_once(http, resp, kind, adding, en
         assert [one for page in backwards for one in page["entries"]] == forwards[::-1]
 
 
+@pytest.mark.parametrize("cursor", ["01", "-1", "1" * 5000], ids=["leading zero", "negative", "long"])
+def test_an_invalid_cursor_of_a_list_is_rejected(http, resp, cursor):
+    resp.rpush("k", "a", "b")
+    answer = http.get("/v1/key", params={"key": "k", "cursor": cursor, "reverse": "true"})
+    assert refusal(answer) == (400, "ERR")
+
+
 def test_long_entries_make_short_pages(http, resp):
     resp.rpush("k", *["v" * 1_500_000] * 5)
     assert [len(page["entries"]) for page in pages(http, "/v1/key", key="k", truncate=1)] == [2, 2, 1]
