@@ -26,7 +26,9 @@ def picked_later(
     kind: type, random_source: RandomSource, members: Members, count: int, shown: Callable[[list[Any]], list[Reply]]
 ) -> LongReply:
     """Return the picks as a long reply. ``shown`` converts a piece of items to elements of the reply."""
-    return later(kind, members, lambda copy: map(shown, picked_in_pieces(random_source, copy, count)))
+    reply = later(kind, members, lambda copy: map(shown, picked_in_pieces(random_source, copy, count)))
+    reply.size = max(reply.size, -count)
+    return reply
 
 
 def picked_with_pauses(random_source: RandomSource, members: Members, count: int) -> list[Any]:

@@ -181,12 +181,8 @@ def usage(call: ServerCall, args: Args) -> Reply | Pending:
             raise RequestError(SYNTAX_ERROR)
     database, key = call.node.machine.databases[call.session.db], args[2]
     size_bytes = key_bytes(database, key)
-    # A script cannot wait, and has a timestamp of its own. Its session counts as being in a transaction.
-    if (
-        size_bytes is None
-        or call.session.transaction is not None
-        or database.peek(key, int(time.time() * 1000)) is not None
-    ):
+    # A script cannot wait, and has a timestamp of its own. Only its session has the id 0.
+    if size_bytes is None or not call.session.id or database.peek(key, int(time.time() * 1000)) is not None:
         return size_bytes
     # The key has expired by this node's clock, but only the log can decide that.
     pending = Pending()

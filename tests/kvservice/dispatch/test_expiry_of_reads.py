@@ -115,3 +115,13 @@ def test_a_scripted_transaction_that_may_have_seen_a_lease_expire_logs_its_time(
     node.connections.submit(client, [request], None)
     assert node.run(client, "PING")[0] == [0, []]
     assert node.machine.clock.stamp_ms == EXPIRY_MS
+
+
+def test_memory_usage_waits_for_the_log_in_a_transaction_but_not_in_a_script() -> None:
+    node = Bench()
+    client = node.peer()
+    node.run(client, f"SET kk v PXAT {EXPIRY_MS}")
+    node.replica.runner.wall_clock_ms = lambda: EXPIRY_MS
+    assert node.run(client, "EVAL return(redis.call('MEMORY','USAGE','kk')) 0")[0] > 0
+    node.node.now_ms = EXPIRY_MS
+    assert node.run(client, "MULTI", "MEMORY USAGE kk", "EXEC")[-1] == [None]

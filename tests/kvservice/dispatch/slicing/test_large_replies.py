@@ -78,7 +78,7 @@ def test_a_read_of_very_many_consumers_pauses(line: str) -> None:
 def test_every_long_reply_knows_its_size() -> None:
     """Without it, the read cannot tell that it has to pause inside a transaction."""
     sizes = {}
-    for line in (*IN_ORDER, *IN_ANY_ORDER):
+    for line in (*IN_ORDER, *IN_ANY_ORDER, f"SRANDMEMBER ints -{SIZE}"):
         args = line.encode().split()
         if type(reply := TABLE.spec_for(args).start(model().context, args)) is LongReply:
             sizes[short(line)] = reply.size
