@@ -201,4 +201,4 @@ class Admitter:
     def _defect(self, spec: CommandSpec, error: Exception) -> InternalError:
         """Log a bug that occurred before a command ran, and return the error for its client."""
         self._replica.machine.on_defect(spec, error)
-        return InternalError.of(spec, error)
+        return InternalError.not_applied(spec, error)

@@ -58,6 +58,11 @@ class Call(Struct, frozen=True):
         return self.spec.is_script if self.spec is not None else any(spec.is_script for spec in self.specs)
 
     @property
+    def may_change_data(self) -> bool:
+        """Whether it has writes or scripts."""
+        return self.has_writes or self.has_scripts
+
+    @property
     def has_only_scripts(self) -> bool:
         """Whether all admitted commands run Lua. FUNCTION LOAD does not count: a new leader may still refuse it."""
         if (shared := self.spec) is not None and shared.is_script:
@@ -119,7 +124,8 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
     """Sessions with a later write whose outcome is, or may be, unknown. A retried read could see it too early."""
     for call in reversed(calls):
         session = call.session
-        if session in has_lost or session.kind != "normal":
+        if session in has_lost or (session.kind != "normal" and call.may_change_data):
+            has_lost.add(session)
             again.append(call.refused(error))
         elif call.has_writes:
             has_lost.add(session)
@@ -218,6 +224,7 @@ class Batch:
         "forwarded_bytes",
         "forwarded_reads",
         "groups",
+        "has_run",
         "payload",
         "payload_bytes",
         "places",
@@ -238,6 +245,8 @@ class Batch:
         """May also hold command batches, which most code never meets: see ``unfold``."""
         self.groups = 0
         """How many of ``calls`` are command batches."""
+        self.has_run = False
+        """Whether its entry has begun to be applied. From then on it must not be retried or refused."""
         self.sharing = 0
         """The sessions in command batches beyond the first of each, which ``len(calls)`` does not count."""
         self.payload: list[bytes] = []
@@ -276,13 +285,10 @@ class Batch:
     def whole_payload(self) -> bytes:
         """Return the payload of the entry, including its origin header; hot."""
         if self.done is not None:
-            counts: dict[Session, int] = {}
             for call, replies in zip(self.calls, self.done, strict=True):
                 session = call.session
-                if session.kind == "remote":
-                    counts[session] = position = counts.get(session, -1) + 1
-                    if (sent_as := session.sent_as_of(position)) is not None:
-                        self.place(sent_as, _kept(replies, session), 0)
+                if session.kind == "remote" and (sent_as := session.sent_as_of(call)) is not None:
+                    self.place(sent_as, _kept(replies, session), 0)
         if self.forwarded and self.db:
             self.select(0)
         for sender, batch_id, payload in self.forwarded:

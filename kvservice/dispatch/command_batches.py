@@ -2,7 +2,7 @@
 
 Guarantees: a batch has the same effect as its commands run one after the other. A command that turns out not to fit the
 fast path runs in its place through ``Machine.call``, and so do the later commands of that client.
-Leaves to the caller: when a batch runs, and releasing the clients that are returned.
+Leaves to the caller: when a batch runs.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import CommandBatch
 from kvservice.dispatch.command_meter import CommandMeter
 from kvservice.dispatch.slicing.long_entries import LongEntries
-from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
+from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.unfolding import unfolded
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
@@ -40,7 +40,6 @@ class CommandBatchRunner:
         stats: Stats,
         wall_clock_ms: Callable[[], int],
         meter: CommandMeter,
-        long_replies: LongReplies,
         long_entries: LongEntries,
         deliver: Callable[[Session, list[CommandSpec], list[Args], list[Reply]], None],
     ) -> None:
@@ -50,7 +49,6 @@ class CommandBatchRunner:
         self._stats = stats
         self._wall_clock_ms = wall_clock_ms
         self._meter = meter
-        self._long_replies = long_replies
         self._long_entries = long_entries
         self._deliver = deliver
         by_name = machine.table.by_name
@@ -58,26 +56,25 @@ class CommandBatchRunner:
         """The commands that the front end may batch or answer; those of ``NAMES`` come first."""
         self.specs += [spec for spec in machine.table.specs if _may_be_batched(spec) and spec not in self.specs]
 
-    def apply(self, batch: CommandBatch) -> list[Session]:
-        """Run a batch of the entry that is being applied; return the held clients that can be released. Hot path."""
+    def apply(self, batch: CommandBatch) -> None:
+        """Run a batch of the entry that is being applied. Hot path."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
-        released: list[Session] = []
         while not batch.has_run:
             started_ns = perf_counter_ns()
             self._long_entries.is_in_batch = True
             rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, self._wall_clock_ms())
             self._long_entries.is_in_batch = False
             self._count_batch(batch, started_ns)
-            for session, text in rest:
-                # The commands may pause, and whatever the client sends meanwhile must run after them.
+            # The commands of any of these clients may pause, and what the others send meanwhile must wait too.
+            for session, _text in rest:
                 session.add_pending()
                 counted.append(session)
+            for session, text in rest:
                 self._run_in_python(session, text, batch)
             if batch.answers:
                 machine.digests.answered(batch.answers)
-            released += self._settle(counted)
-        return released
+            _end_for(counted)
 
     def _run_in_python(self, session: Session, text: bytes, batch: CommandBatch) -> None:
         """Run, count and answer the commands, given in RESP, that the fast path has left."""
@@ -88,11 +85,8 @@ class CommandBatchRunner:
 
         def run(spec: CommandSpec, args: Args) -> list[Reply]:
             timing = (session, batch.arrived_ns, perf_counter_ns())
-            if spec.start is None:
-                return machine.call(machine.select(session.db), spec, [args], TOP_LEVEL, self._meter, timing)
-            found = machine.call(machine.select(session.db), spec, [args], SLICED, self._meter, timing)
-            self._long_replies.expect_among(session, spec, [args], found)
-            return found
+            mode = TOP_LEVEL if spec.start is None else SLICED
+            return machine.call(machine.select(session.db), spec, [args], mode, self._meter, timing)
 
         if batch.begun_reply:
             # It has the header of EXEC's reply, so the remaining elements follow without one.
@@ -108,27 +102,16 @@ class CommandBatchRunner:
             encode_ahead(session, replies)
         self._deliver(session, [ANSWERED] * begun + specs, [*map(answered, replies[:begun]), *commands], replies)
 
-    def read(self, batch: CommandBatch) -> list[Session]:
-        """Run a batch of reads after its ReadIndex round; return the held clients that can be released. Hot path."""
+    def read(self, batch: CommandBatch) -> None:
+        """Run a batch of reads after its ReadIndex round. Hot path."""
         clock = self._machine.clock
         started_ns = perf_counter_ns()
         clock.now_ms = now_ms = max(self._wall_clock_ms(), clock.stamp_ms)
         rest, counted = batch.run(self._machine.databases, now_ms, clock.stamp_ms, now_ms)
         self._count_batch(batch, started_ns)
-        released = self._settle(counted)
+        _end_for(counted)
         for session, text in rest:
             self.read_again(session, text)
-        return released
-
-    def _settle(self, counted: list[Session]) -> list[Session]:
-        """End the batch for the clients that counted it as pending; return those that can be released."""
-        released: list[Session] = []
-        for session in counted:
-            session.remove_pending()
-            session.deliver([])
-            if session.held and not session.pending:
-                released.append(session)
-        return released
 
     def _count_batch(self, batch: CommandBatch, started_ns: int) -> None:
         now_ns = perf_counter_ns()
@@ -142,6 +125,13 @@ class CommandBatchRunner:
         together = sum([count for _number, count in counts])
         for number, count in counts:
             self._stats.ran(self.specs[number], count, spent_ns * count // together, latency_us)
+
+
+def _end_for(counted: list[Session]) -> None:
+    """End a batch for the clients that counted it as pending. They have their replies already."""
+    for session in counted:
+        session.remove_pending()
+        session.advance()
 
 
 def _may_be_batched(spec: CommandSpec) -> bool:

@@ -24,7 +24,7 @@ from kvservice.node.ports import ServerCall, ServicePort
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 
 
@@ -88,7 +88,7 @@ class NodeCommands:
         self._hold(NodeCall(self, self._replica.this_node, session), reply)
 
     def _hold(self, call: ServerCall, reply: Pending) -> None:
-        call.session.held = True
+        self._replica.holds.hold(call.session, Hold.REPLY)
         call.session.awaited = reply
         reply.then(lambda late: self._resolved(call, late))
 
@@ -102,9 +102,9 @@ class NodeCommands:
     def _resolved(self, call: ServerCall, reply: Reply) -> None:
         session = call.session
         session.awaited = None
-        if not session.is_closed and self._answer(call, reply):
-            # Not at once: the reply may come from an entry that is still being applied.
-            self._replica.timers.soon(lambda: self._replica.connections.release(session))
+        self._replica.holds.release_soon(session, Hold.REPLY)
+        if not session.is_closed:
+            self._answer(call, reply)
 
     # -- the rest of ServicePort --------------------------------------------------------------------------------------
 

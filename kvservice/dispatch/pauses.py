@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import time_ns
 
-from kvservice.protocol.session import Session
+from kvservice.dispatch.holds import Holds
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import CommandSpec
 
 
@@ -18,12 +19,12 @@ class Pauses:
 
     def __init__(
         self,
-        release: Callable[[Session], None],
+        holds: Holds,
         runs_here: Callable[[Session, CommandSpec], bool],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         # runs_here: returns whether a command would run on this node's keys, as opposed to being forwarded.
-        self._release = release
+        self._holds = holds
         self._runs_here = runs_here
         self._call_later = call_later
         self.is_paused = False
@@ -31,7 +32,6 @@ class Pauses:
         self._is_client_pause = self._is_in_entry = False
         self._until_ms = 0
         self._writes_only = True
-        self._sessions: dict[int, Session] = {}
 
     def holds(self, session: Session, spec: CommandSpec, *, may_write: bool) -> bool:
         """Return whether a command must wait. CLIENT PAUSE holds no node command, so that UNPAUSE can run."""
@@ -44,19 +44,7 @@ class Pauses:
     @property
     def count(self) -> int:
         """How many sessions wait."""
-        return sum(not session.is_closed for session in self._sessions.values())
-
-    def has(self, session: Session) -> bool:
-        """Return whether a session waits for the end of the pause."""
-        return session.id in self._sessions
-
-    def add(self, session: Session) -> None:
-        """Remember a session that was held."""
-        self._sessions[session.id] = session
-
-    def forget(self, session: Session) -> None:
-        """Forget a session that was released for another reason, so that it is not released twice."""
-        self._sessions.pop(session.id, None)
+        return sum(not session.is_closed for session in self._holds.sessions(Hold.PAUSE))
 
     def pause(self, until_ms: int, writes_only: bool) -> None:
         """Pause until a wall-clock time in ms."""
@@ -85,10 +73,7 @@ class Pauses:
     def _release_all(self) -> None:
         """Release all sessions. If the other kind of pause is still in force, it holds them again."""
         self.is_paused = self._is_client_pause or self._is_in_entry
-        held = list(self._sessions.values())
-        self._sessions.clear()
-        for session in held:
-            self._release(session)
+        self._holds.release_all(Hold.PAUSE)
 
     def _check(self) -> None:
         if not self._is_client_pause:

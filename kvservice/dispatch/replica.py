@@ -28,6 +28,7 @@ from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.forwarding.script_batches import ScriptBatches
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
 from kvservice.dispatch.leader.expired_fields import FieldExpiry
@@ -69,8 +70,8 @@ class ConnectionsPort(Protocol):
     def submit(self, session: Session, commands: list[Args], raw: bytes | None) -> None:
         """Admit commands of the node itself, or commands that another node has forwarded."""
 
-    def release(self, session: Session) -> None:
-        """Resume a session whose commands were held back."""
+    def resume(self, session: Session) -> None:
+        """Continue with a session after one of its holds has ended."""
 
     def admit_as_leader(self, call: Call) -> Call:
         """Apply the leader's checks to a call that was admitted while another node was the leader."""
@@ -100,8 +101,9 @@ class Replica:
         self.client = client = InternalClient(ids, self._submit)
         self._tables_of_waiting = machine.tables.of(Subscriptions), machine.tables.of(BlockedClientTable)
         self.divergence = Divergence(machine.digests)
-        self.pauses = Pauses(self._release, self._runs_here, call_later)
-        self.admitted_writes = AdmittedWrites(config, machine, status, timers, self._release)
+        self.holds = holds = Holds(lambda session: self.connections.resume(session), call_soon)
+        self.pauses = Pauses(holds, self._runs_here, call_later)
+        self.admitted_writes = AdmittedWrites(config, machine, status, timers, holds)
         self.make_room: Callable[[Sequence[Args], int], bool] = lambda _commands, _bytes: True
         """Evicts keys before some writes, given as commands or as a size; False if they must be refused as OOM.
 
@@ -110,9 +112,9 @@ class Replica:
         self.note_written: Callable[[bytes], None] = lambda _payload: None
         """Records the use of keys by a follower's writes, which are given as RESP. It is replaced likewise."""
         self.evicts_first: Callable[[Session], bool] = lambda _session: False
-        """Evicts keys if memory is above the limit. If it returns True, it releases the session when they are gone."""
+        """Evicts keys if memory is above the limit. If it returns True, it holds the session until they are gone."""
 
-        self.runner = runner = Runner(machine, stats, self._release, call_later)
+        self.runner = runner = Runner(machine, stats, holds, call_later)
         runner.is_stale = config.read_mode == "stale"
         runner.long_entries.on_paused, runner.long_entries.on_ended = self._entry_paused, self._entry_ended
         self.forwarder = Forwarder(
@@ -128,7 +130,7 @@ class Replica:
         runner.on_restore.append(lambda _snapshot: self.forwarder.log_skipped())
         status.on_leader_change.append(sent_calls.look_at_level)
         self.speculator = Speculator(
-            machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
+            machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, holds
         )
         self.dataset_walks = DatasetWalks(machine, runner.scheduler)
 
@@ -213,7 +215,8 @@ class Replica:
             self.router.enqueue(call, encode_commands(call.writes()))
         elif session.pending or not (self._reads_at_once(session) or call.runs_anywhere):
             # The reads must run after the session's earlier calls, or leadership must be confirmed first.
-            self.router.read(call)
+            is_taken = self.router.read(call)
+            assert is_taken, "reads were dispatched that must wait for the session's pending calls"
         else:
             # A long read answers in a later turn, and so must count as pending before it begins.
             session.add_pending()
@@ -282,9 +285,6 @@ class Replica:
 
     def _submit(self, session: Session, commands: list[Args]) -> None:
         self.connections.submit(session, commands, None)
-
-    def _release(self, session: Session) -> None:
-        self.connections.release(session)
 
     def _take_over_locally(self, call: Call) -> None:
         """Run a call that was waiting in the forwarder when this node became the leader."""

@@ -19,8 +19,7 @@ Reads, and writes that were certainly not applied, are retried through the forwa
 refuses them. A write whose outcome is unknown gets an error that says so. If this node becomes the leader, the
 forwarder hands its calls back.
 
-A *lane* is a number for the route of a session's pending calls and the leadership under which they were sent. A new
-call is accepted only if it cannot overtake them; otherwise the session is held until they are answered. So a session's
+A new call is accepted only if it may follow the lane of the session's pending calls (protocol/lanes). So a session's
 calls keep their order across routes, and across changes of leader.
 
 Guarantees: the order of each session's calls; a write is proposed again only if the first attempt can never be applied;
@@ -46,8 +45,9 @@ from kvservice.dispatch.status import Timers
 from kvservice.errors import CommitTimeout, DeadlinePassed, LeadershipLost, NoLeader, RedanError, ShuttingDown
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.lanes import NO_LANE, Lanes
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.session import NO_LANE, Session
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import CommandSpec
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
@@ -97,11 +97,8 @@ class Router:
         self._runner = runner
         self._call_soon = timers.soon
         self._call_later = timers.after
-        self._lane = NO_LANE + 2
-        """The lane of writes and of all forwarded calls. That of reads is one higher, and that of scripts its negative.
-
-        Scripts that are forwarded in batches have the negative of the lane of reads.
-        """
+        self.lanes = Lanes()
+        """The lanes of the calls that are taken now."""
         self._open: Batch | None = None
         """The batch of writes that is not proposed yet."""
         self._reads: Batch | None = None
@@ -131,27 +128,33 @@ class Router:
         batches = [batch for batch in (self._open, self._reads) if batch is not None]
         return sum(len(batch.calls) + len(batch.forwarded) for batch in batches) + self._script_batches.calls_open
 
-    @property
-    def lane(self) -> int:
-        """The lane of writes that are taken now."""
-        return self._lane
+    def check_invariants(self) -> None:
+        """Assert that every call that waits here counts as pending, and that something is going to send it."""
+        for batch in (self._open, self._reads):
+            for call in () if batch is None else batch.calls:
+                assert type(call) is not Call or call.session.pending, "a call in a batch does not count as pending"
+        if self._open is not None:
+            is_due = self._is_scheduled or self._proposed is not None or self.scripts.has_calls
+            assert is_due, "nothing is going to propose the open batch"
+        assert self._reads is None or not self._reads.payload, "a batch of reads has writes"
+        assert not (self.is_forwarding and self.scripts.has_calls), "scripts wait on a node that cannot propose"
 
     # -- routing ------------------------------------------------------------------------------------------------------
 
     def may_write(self, session: Session) -> bool:
         """Return whether a write can be enqueued without overtaking the session's pending calls; hot."""
-        return not session.pending or session.lane == self._lane
+        return session.may_enter(self.lanes.writes)
 
     def has_only_scripts(self, session: Session) -> bool:
         """Return whether a session has pending calls, and further scripts can be queued behind them; hot."""
-        return session.pending > 0 and session.lane == -self._lane
+        return session.pending > 0 and session.may_enter(self.lanes.scripts)
 
     def sends_batches(self) -> bool:
         """Return whether this node is a follower that may batch calls now, instead of forwarding them; hot."""
         sends = self._sent.is_usable()
         if sends and not self._sent_batches_last:
             # Without a new lane, a session that always has forwarded calls pending would be forwarded for ever.
-            self._lane += 2
+            self.lanes = Lanes()
         self._sent_batches_last = sends
         return sends
 
@@ -172,18 +175,17 @@ class Router:
         if batch is not None and 0 < batch.payload_bytes + batch.forwarded_bytes > ENTRY_BYTES_MAX - len(payload):
             self._propose(batch)
         session = call.session
-        session.add_pending()
-        session.lane = self._lane
+        session.add_call(call, self.lanes.writes)
         if self.is_forwarding and (
             not self._may_batch_on_follower(session) or needs_check_by_leader(call, self._runner.machine.table)
         ):
-            self._forward(call, payload)
+            self._forward(call, payload if call.spec is not None and call.spec.is_write else b"")
             return
         batch = self._open or self.open_batch()
         if payload:
             if call.db != batch.db:
                 batch.select(call.db)
-            if (sent_as := session.sent_as) is not None:
+            if session.kind == "remote" and (sent_as := session.sent_as_of(call)) is not None:
                 batch.place(sent_as, batch.payload_bytes, len(payload))
             batch.payload.append(payload)
             batch.payload_bytes += len(payload)
@@ -191,9 +193,8 @@ class Router:
 
     def enqueue_scripts(self, call: Call) -> None:
         """Queue a call with scripts, or forward it. Until it is answered, the session may send only more scripts."""
-        call.session.add_pending()
         # Other commands of the call might be retried without its scripts, and later scripts would overtake them.
-        call.session.lane = -self._lane if call.has_only_scripts else NO_LANE
+        call.session.add_call(call, self.lanes.scripts if call.has_only_scripts else NO_LANE)
         if self.is_forwarding:
             self._forward(call, b"")
         else:
@@ -201,17 +202,15 @@ class Router:
 
     def enqueue_plain_scripts(self, call: Call, raw: bytes | None) -> bool:
         """Queue or forward a pipeline of one script command; return False if it could overtake a pending call. Hot."""
-        session, batch_lane = call.session, -self._lane - 1
-        if session.pending and session.lane == -self._lane:
-            self.enqueue_scripts(call)
-        elif self.is_forwarding and _may_share_call(session, call.specs[0]):
-            if session.pending and session.lane != batch_lane:
+        session, lanes = call.session, self.lanes
+        is_shared = self.is_forwarding and _may_share_call(session, call.specs[0])
+        if session.pending:
+            if not session.may_enter(lanes.shared_scripts if is_shared else lanes.scripts):
                 return False
-            session.add_pending()
-            session.lane = batch_lane
+            is_shared = session.lane is lanes.shared_scripts
+        if is_shared:
+            session.add_call(call, lanes.shared_scripts)
             self._script_batches.add(call, raw or encode_commands(call.commands))
-        elif session.pending:
-            return False
         else:
             self.enqueue_scripts(call)
         return True
@@ -219,7 +218,7 @@ class Router:
     def ask_leader(self, call: Call) -> None:
         """Have the leader answer the only call of a session, whichever node that is."""
         if self.is_forwarding:
-            call.session.add_pending()
+            call.session.add_call(call, NO_LANE)
             self._forward(call, b"")
         else:
             self.enqueue(call, b"")
@@ -244,9 +243,9 @@ class Router:
         self._window.enough = 0
         self.schedule()
 
-    def _forward(self, call: Call, payload: bytes) -> None:
+    def _forward(self, call: Call, raw: bytes) -> None:
         if call.session.kind == "normal":
-            self.forwarder.take(call, payload if call.spec is not None and call.spec.is_write else b"")
+            self.forwarder.take(call, raw)
         else:
             # A call that was forwarded here is not forwarded again, and an eviction is void without leadership.
             self._try_again([call])
@@ -303,26 +302,22 @@ class Router:
 
         ``raw`` is the RESP of the call, if the caller has it.
         """
-        session = call.session
-        lane = self._lane
-        if session.pending and session.lane != lane:
-            if session.lane != lane + 1:
-                # The pending calls are from an earlier leadership, or are being retried, or nothing may join them.
+        session, lanes = call.session, self.lanes
+        if session.pending and session.lane is not lanes.writes:
+            if not session.may_enter(lanes.reads):
                 return False
-            # They are reads. Rounds end in order, so these may join the next one.
+            # The pending calls are reads. Rounds end in order, so these may join the next one.
         elif self.is_forwarding and (not self._may_batch_on_follower(session) or self._asks_for_uses(call)):
             # Reads and writes share the stream to the leader, which keeps their order.
-            session.add_pending()
-            session.lane = lane
-            self.forwarder.take(call, raw)
+            session.add_call(call, lanes.writes)
+            self._forward(call, raw)
             return True
         elif session.pending:
             # The reads must see the session's pending writes, so they run when an entry is applied, after them.
-            session.add_pending()
+            session.add_call(call, lanes.writes)
             self._batch_after_writes().calls.append(call)
             return True
-        session.add_pending()
-        session.lane = lane + 1
+        session.add_call(call, lanes.reads)
         reads = self._reads or self._open_reads()
         reads.calls.append(call)
         if len(reads.calls) + reads.sharing == self._window.enough:
@@ -339,7 +334,7 @@ class Router:
         """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
         call.session.remove_pending()
         self.enqueue(call, b"")
-        call.session.lane = NO_LANE
+        call.session.leave_lane()
 
     def schedule(self) -> None:
         """Check at the end of this turn what can be proposed or read."""
@@ -426,6 +421,7 @@ class Router:
         return len(self._reads.calls) + self._reads.sharing
 
     def _propose(self, batch: Batch) -> None:
+        assert batch is self._open, "a batch is proposed twice"
         self._open = self._timed = None
         if self._sent.is_linked:
             self._sent.send_writes(batch)
@@ -508,6 +504,7 @@ class Router:
 
     def refused(self, batch: Batch, error: ReplicationError) -> None:
         """Handle a batch that the Raft node had accepted, and that has failed or whose outcome is unknown."""
+        assert not batch.has_run, "a batch that was applied is refused"
         self._unfold()
         self.applied(batch)
         if batch is self._in_round:
@@ -515,12 +512,18 @@ class Router:
         if isinstance(error, Stopped):
             self._end(batch.calls)
             return
-        if not isinstance(error, OutcomeUnknown) or not batch.payload:
-            # The entry can never be applied, or it would change nothing.
+        if not isinstance(error, OutcomeUnknown):
             self._try_again(batch.calls)
             return
-        error_of_writes = CommitTimeout() if self.node.is_leader else LeadershipLost()
-        self._try_again(lost(batch.calls, error_of_writes), RETURNED_SECONDS)
+        # Even reads cannot simply be retried: a later entry may have a write of the same session.
+        retried: set[Session] = set()
+        for call in lost(batch.calls, CommitTimeout() if self.node.is_leader else LeadershipLost()):
+            # Errors for this node's clients take their turn in the forwarder. Others have no earlier call left.
+            if call.session.kind == "normal" or call.admitted() or call.session in retried:
+                retried.add(call.session)
+                self._try_again([call], RETURNED_SECONDS if batch.payload else None)
+            else:
+                self._runner.answer(call, call.with_refusals([]))
 
     def retry(self, batches: list[Batch]) -> None:
         """Retry batches that this follower has sent, and that have had no effect."""
@@ -535,6 +538,7 @@ class Router:
         self._unfold()
         calls: list[Call] = []
         for batch in batches:
+            assert not batch.has_run, "a batch that was applied is retried"
             self.applied(batch)
             calls += batch.calls
             batch.calls = []
@@ -544,12 +548,12 @@ class Router:
         """Retry calls that have had no effect. For ``wait_s`` see ``Forwarder.take``."""
         for call in calls:
             session = call.session
-            if session.kind != "normal" and (session.kind == "internal" or not call.admitted()):
+            if session.kind == "internal":
                 self._answer([call], NoLeader())
             elif session.kind == "remote":
-                self._give_back(session)
+                _give_back(call)
             else:
-                session.lane = NO_LANE
+                session.leave_lane()
                 self.forwarder.take(call, b"", wait_s)
 
     def without_left(self, calls: list[Call]) -> list[Call]:
@@ -577,14 +581,9 @@ class Router:
         """Refuse the calls of this node's clients because it stops, and return forwarded calls to their nodes."""
         for call in calls:
             if call.session.kind == "remote":
-                self._give_back(call.session)
+                _give_back(call)
             else:
                 self._answer([call], ShuttingDown())
-
-    def _give_back(self, session: Session) -> None:
-        session.remove_pending()
-        session.give_back()
-        self._runner.settle(session)
 
     def _answer(self, calls: list[Call], error: RedanError) -> None:
         for call in calls:
@@ -595,7 +594,7 @@ class Router:
     def switch(self, leader: str | None, is_leader: bool, term: int) -> None:
         """Start a new lane for a new leader or term, and retry all that was not handed to the Raft node yet."""
         self._unfold()
-        self._lane += 2
+        self.lanes = Lanes()
         self.is_forwarding = not is_leader
         self._on_switched()
         self.forwarder.led_by(leader, is_leader, term)
@@ -605,7 +604,7 @@ class Router:
     def new_lane(self) -> None:
         """On a follower, start a new lane because later batches could overtake those that were sent so far."""
         self._unfold()
-        self._lane += 2
+        self.lanes = Lanes()
         self._forward_unsent()
 
     def _forward_unsent(self) -> None:
@@ -629,7 +628,12 @@ class Router:
             writes = call.writes()
             self.enqueue(call, encode_commands(writes) if writes else b"")
         # The session may have more calls in the forwarder, which new ones must not overtake.
-        call.session.lane = NO_LANE
+        call.session.leave_lane()
+
+
+def _give_back(call: Call) -> None:
+    call.session.remove_pending()
+    call.session.give_back(call)
 
 
 def _may_share_call(session: Session, spec: CommandSpec) -> bool:

@@ -19,6 +19,7 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.command_batches import CommandBatchRunner
 from kvservice.dispatch.command_meter import CommandMeter
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
@@ -26,9 +27,9 @@ from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.errors import OutcomeUnknownError
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
-from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.reply import ErrorReply, NullArray, Pending, Reply
-from kvservice.protocol.session import NO_LANE, Session
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL, Mode, Specs, Timing
 from kvservice.state_machine.machine import Machine
@@ -66,20 +67,18 @@ class Runner:
         self,
         machine: Machine,
         stats: Stats,
-        release: Callable[[Session], None],
+        holds: Holds,
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self.machine, self.stats = machine, stats
-        self._release = release
-        """Resumes a session that was held until its pending calls were answered."""
         self.meter = CommandMeter(machine, stats)
         self.scheduler = SliceScheduler(call_later)
-        self._long_replies = LongReplies(machine, self.settle, self._count_long, self.scheduler)
+        self.long_replies = LongReplies(machine, holds, self._count_long, self.scheduler)
         self.long_entries = LongEntries(machine, self.scheduler)
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
         self.command_batches = CommandBatchRunner(
-            machine, stats, self._read_time_ms, self.meter, self._long_replies, self.long_entries, self.deliver
+            machine, stats, self._read_time_ms, self.meter, self.long_entries, self.deliver
         )
         """Runs the command batches of the compiled front end."""
         self.long_reads = LongReads(machine, self.answer_long, self._note_use, self.scheduler)
@@ -165,14 +164,13 @@ class Runner:
         for call in batch.calls if batch.done is None else ():
             # Anything but a Call is a CommandBatch, which writes its replies to the connections itself.
             if type(call) is not Call:
-                for held in self.command_batches.read(call):  # type: ignore[arg-type]
-                    self._release(held)
+                self.command_batches.read(call)  # type: ignore[arg-type]
                 continue
             session = call.session
-            if session.lane != NO_LANE and self.begin_long(call):
+            if session.lane is not NO_LANE and self.begin_long(call):
                 continue
-            # NO_LANE means that an earlier read of the session waits for an entry, and this one must not overtake it.
-            replies = self.read_call(call) if session.lane != NO_LANE else []
+            # Without a lane, an earlier read of the session may wait for an entry. This one must not overtake it.
+            replies = self.read_call(call) if session.lane is not NO_LANE else []
             answered = len(replies)
             if answered == len(call.commands):
                 self.answer(call, replies)
@@ -212,16 +210,16 @@ class Runner:
             self._apply_other(entry)
             return
         assert isinstance(batch, Batch)
-        released = self.run_batch(batch)
+        self.run_batch(batch)
         for forwarded in batch.forwarded:
             machine.replay(forwarded.payload)
-        self.end_entry((batch,), released)
+        self.end_entry((batch,))
 
-    def run_batch(self, batch: Batch) -> list[Session]:
-        """Run and answer a batch in its place in the current entry; return the sessions for ``end_entry``. Hot path."""
+    def run_batch(self, batch: Batch) -> None:
+        """Run and answer a batch in its place in the current entry. Hot path."""
         machine = self.machine
-        self.applying = batch
-        released: list[Session] = []
+        assert not batch.has_run, "a batch is applied twice"
+        self.applying, batch.has_run = batch, True
         calls = batch.calls
         if batch.draft is not None:
             # Scripts have run and have their replies. Only their writes, which make up the entry, are applied.
@@ -234,7 +232,7 @@ class Runner:
             # A CommandBatch runs here, in its place among the calls, and writes its replies itself.
             if type(call) is not Call:
                 self.running = None
-                released += self.command_batches.apply(call)  # type: ignore[arg-type]
+                self.command_batches.apply(call)  # type: ignore[arg-type]
                 continue
             replies = self._run(call) if batch.done is None else batch.done[position]
             session = call.session
@@ -245,26 +243,19 @@ class Runner:
             # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
-            if self.intercept is None or not self.intercept(session, call.specs, call.commands, replies):
-                session.deliver(replies)
-            # A held client is released only after the entry, or its next commands would run inside the entry.
-            if session.held and not session.pending:
-                released.append(session)
+            self.deliver(session, call.specs, call.commands, replies)
         # The rest of the entry may pause. Command batches that have run must not be unfolded then.
         batch.groups = 0
         self.applying = self.running = None
-        return released
 
-    def end_entry(self, batches: Sequence[Batch], released: list[Session]) -> None:
-        """End an entry in which batches of this node have run, and resume the sessions that waited for them."""
+    def end_entry(self, batches: Sequence[Batch]) -> None:
+        """End an entry in which batches of this node have run."""
         self.machine.end_entry()
         self.answered()
         for batch in batches:
             # Free the commands now, while the clients read their replies, so that it does not delay their next ones.
             batch.calls.clear()
             self._router.applied(batch)
-        for session in released:
-            self._release(session)
 
     def replay(self, entry: Entry) -> None:
         """Apply the payload of an entry after ``Machine.begin_entry``, and end the entry."""
@@ -297,17 +288,15 @@ class Runner:
     # -- answering ----------------------------------------------------------------------------------------------------
 
     def deliver(self, session: Session, specs: list[CommandSpec], commands: list[Args], replies: list[Reply]) -> None:
-        """Deliver the replies to the first of some commands. The hot paths have this inlined."""
+        """Deliver the replies to the first of some data commands. Hot path."""
         if self.intercept is None or not self.intercept(session, specs, commands, replies):
-            session.deliver(replies)
+            self.long_replies.deliver(session, specs, commands, replies)
 
     def answer(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that is counted as pending."""
-        session = call.session
-        session.remove_pending()
-        if self.intercept is None or not self.intercept(session, call.specs, call.commands, replies):
-            session.deliver(replies)
-        self.settle(session)
+        assert len(replies) == len(call.commands), "a call must get one reply for each command"
+        call.session.remove_pending()
+        self.deliver(call.session, call.specs, call.commands, replies)
 
     def answer_long(self, call: Call, reply: Reply, spent_ns: int) -> None:
         """Answer a long read, and count it."""
@@ -325,7 +314,7 @@ class Runner:
 
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
-        if call.has_writes or (call.has_scripts if call.spec is None else call.spec.is_script):
+        if call.may_change_data:
             self.write_answered(call)
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
@@ -348,8 +337,6 @@ class Runner:
                     stats.failed(spec, reply.cause)
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
-            elif type(reply) is LongReply:
-                self._long_replies.expect(session, spec, None, reply)
             elif was_in_doubt and spec.is_write:
                 # Only a successful write ends the doubt: one that the leader refused never reached its log.
                 session.is_in_doubt = False
@@ -376,11 +363,6 @@ class Runner:
         """
         for listener in self.on_write_answered:
             listener(call)
-
-    def settle(self, session: Session) -> None:
-        """Release a held session if it has nothing pending."""
-        if session.held and not session.pending:
-            self._release(session)
 
     # -- running ------------------------------------------------------------------------------------------------------
 
@@ -423,11 +405,8 @@ class Runner:
         """Run and count data commands of a client; hot."""
         machine = self.machine
         machine.context.db = machine.databases[db]
-        if isinstance(specs, list) or specs.start is None:
-            return machine.call(machine.context, specs, commands, TOP_LEVEL, self.meter, timing)
-        replies = machine.call(machine.context, specs, commands, SLICED, self.meter, timing)
-        self._long_replies.expect_among(timing[0], specs, commands, replies)
-        return replies
+        mode = TOP_LEVEL if isinstance(specs, list) or specs.start is None else SLICED
+        return machine.call(machine.context, specs, commands, mode, self.meter, timing)
 
     def run_node_command(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
         """Run and count a command about this node or the connection."""

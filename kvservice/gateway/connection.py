@@ -1,6 +1,7 @@
 """One RESP connection: parses the client's input, submits its commands and writes the replies.
 
-States: open → closing (pending replies are still sent; input is ignored) → closed.
+A connection moves only forward through the values of ``Phase``. ``advance`` makes every step that has to wait for
+commands or replies, and runs whenever one of these has ended.
 
 Guarantees: replies are sent in command order. They are encoded only as fast as the client reads, and are queued as
 Python values until then (gateway/unsent). All buffers count towards the node's client memory limit
@@ -18,7 +19,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
 from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
@@ -57,8 +61,26 @@ STALLED_CHECKS_MAX: Final = 3
 
 Checks are counted instead of seconds because a client cannot read while this node's event loop is blocked.
 """
+CLOSING_SECONDS: Final = 5.0
+"""How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
 
 log = Log("gateway")
+
+
+class Phase(Enum):
+    """The life cycle of a connection."""
+
+    OPEN = auto()
+    INPUT_ENDED = auto()
+    """The client has closed its sending side. All its commands still run, however long they take."""
+    CLOSING = auto()
+    """The node has decided to close. It ignores input, and waits a limited time for the outstanding replies."""
+    CLOSED = auto()
+    """Nothing more is written. The transport may still be sending what it has."""
+
+
+OPEN: Final = Phase.OPEN
+"""For the hot path: a member of an enum is slow to look up."""
 
 
 class Connection(Session, asyncio.Protocol):
@@ -97,7 +119,7 @@ class Connection(Session, asyncio.Protocol):
         self._buffered_bytes = 0
         """This connection's share of the node's client memory, as last reported."""
         self._output_limit = OutputLimit(connections.config)
-        self._is_closing = False
+        self._phase = OPEN
         self._failure = b""
         """The error line for a protocol error, sent after all other replies."""
         self._lingering: socket.socket | None = None
@@ -130,14 +152,14 @@ class Connection(Session, asyncio.Protocol):
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
         self._connections.stats.rejected_connections += 1
-        self._is_closing = self.is_closed = True
+        self._enter(Phase.CLOSED)
         transport.write(f"-{DENIED}\r\n".encode())
         self._keep_socket()
         transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the session and release its buffers."""
-        self.is_closed = True
+        self._enter(Phase.CLOSED)
         self._transport = None
         if self._lingering is not None:
             linger(self._loop, self._lingering)
@@ -145,14 +167,13 @@ class Connection(Session, asyncio.Protocol):
         if self.awaited is not None:
             self.awaited.resolve(None)
         self._connections.disconnected(self)
-        self.backlog.clear()
         self._unread = memoryview(b"")
         self._drop_buffers()
         self._connections.this_node.sessions.pop(self.id, None)
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""
-        if self._is_closing:
+        if self._phase is not OPEN:
             return
         connections = self._connections
         stats = connections.stats
@@ -180,7 +201,7 @@ class Connection(Session, asyncio.Protocol):
             self._count_buffers()
         if parsed.error is not None:
             # The valid commands before the error were submitted above, and are answered first.
-            self._fail(parsed.error)
+            self._reject_input(parsed.error)
         elif self.pending > PENDING_MAX or len(self.backlog) > BACKLOG_MAX:
             # Backpressure: the client sends faster than its commands complete.
             self._pause_reading()
@@ -188,7 +209,7 @@ class Connection(Session, asyncio.Protocol):
     def _read_slice(self) -> None:
         """Parse the next slice of buffered input. The rest of a long argument is taken whole, which is cheap."""
         self._is_slice_due = False
-        if self._is_closing or self.is_closed:
+        if self._phase is not OPEN:
             self._unread = memoryview(b"")
             return
         parser, missing_bytes = self._parser, self._parser.missing_bytes
@@ -205,7 +226,7 @@ class Connection(Session, asyncio.Protocol):
 
         As in Redis, a client that is blocked on a key, or in WAIT without a timeout, is treated as disconnected.
         """
-        self._is_closing = True
+        self._enter(Phase.INPUT_ENDED)
         self._end_after_eof()
         return not self.is_closed
 
@@ -218,11 +239,11 @@ class Connection(Session, asyncio.Protocol):
             self.backlog.clear()
             self._end()
         else:
-            self._end_if_answered()
+            self.advance()
         if not self.is_closed:
             # Poll, because a queued command may block later, and the connection is not notified when that happens. The
             # socket would otherwise stay open until a keepalive probe fails.
-            self._loop.call_later(EOF_POLL_SECONDS, self._end_after_eof)
+            self._loop.call_later(EOF_POLL_SECONDS, self._guarded(self._end_after_eof))
 
     def pause_writing(self) -> None:
         """Stop encoding replies: the transport's write buffer is full."""
@@ -234,10 +255,7 @@ class Connection(Session, asyncio.Protocol):
         self._is_write_paused = False
         self._send_waiting()
         self._count_buffers()
-        if self._is_closing:
-            self._end_if_answered()
-        else:
-            self._resume_reading()
+        self.advance()
 
     # -- session ------------------------------------------------------------------------------------------------------
 
@@ -286,7 +304,7 @@ class Connection(Session, asyncio.Protocol):
         # input may be unparsed and no earlier reply outstanding.
         if (
             self.pending
-            or self.held
+            or self.holds
             # If its slot moves, a command that the front has batched cannot always be sent again (shards/unrouted).
             or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_rights
@@ -296,7 +314,7 @@ class Connection(Session, asyncio.Protocol):
             or self.reply_mode != "on"
             or self._waiting
             or self._is_write_paused
-            or self._is_closing
+            or self._phase is not OPEN
             or self._unread
             or not self._parser.is_between_commands
         ):
@@ -312,8 +330,8 @@ class Connection(Session, asyncio.Protocol):
 
     def add_pending_batches(self, count: int, is_round: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
-        self.add_pending(count)
-        self.lane = self._connections.replica.router.lane + is_round
+        lanes = self._connections.replica.router.lanes
+        self.add_pending(lanes.reads if is_round else lanes.writes, count)
 
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies. Hot path."""
@@ -339,10 +357,28 @@ class Connection(Session, asyncio.Protocol):
         except Exception as error:
             self.reply_failed(error)
         # These replies may be the last ones that a close, or paused reading, was waiting for.
-        if self._is_closing:
-            self._end_if_answered()
-        elif self._is_read_paused:
+        if self._phase is not OPEN or self._is_read_paused:
+            self.advance()
+
+    def advance(self) -> None:
+        """Resume reading or finish closing, if the outstanding commands and replies allow it."""
+        if self._phase is OPEN:
             self._resume_reading()
+        elif not (self.is_closed or self._owes_replies):
+            self._end()
+
+    @property
+    def _owes_replies(self) -> bool:
+        return bool(self.pending or self.holds or self.backlog or self._waiting)
+
+    def check_invariants(self) -> None:
+        """Also assert that the connection does not wait for something that has already happened."""
+        super().check_invariants()
+        assert not self._waiting or self._is_write_paused or self._is_sending_due, "nothing sends the queued replies"
+        if self._phase is not OPEN:
+            assert self._owes_replies, "a connection that has all its replies has not closed"
+        elif self._is_read_paused:
+            assert self._is_slice_due or self._is_write_paused or not self._may_read, "nothing resumes reading"
 
     def push(self, encoded: bytes) -> None:
         """Send complete, already encoded push messages. They may go between any two replies. Hot path."""
@@ -364,14 +400,13 @@ class Connection(Session, asyncio.Protocol):
 
     def close(self, after_replies: bool = True) -> None:
         """Close the connection; with ``after_replies``, only once the outstanding replies have been sent."""
-        self._is_closing = True
         self.backlog.clear()
         if not after_replies and self._transport is not None:
-            self.is_closed = True
+            self._enter(Phase.CLOSED)
             self._transport.abort()
             self._drop_buffers()
         else:
-            self._end_if_answered()
+            self._close_after_replies()
 
     def count_coming(self, size_bytes: int) -> None:
         """Account for part of a reply that is delivered later. The client memory limit may close the connection."""
@@ -420,7 +455,8 @@ class Connection(Session, asyncio.Protocol):
 
     def _schedule_stall_check(self, stalled_checks: int) -> None:
         self._is_stall_check_due = True
-        self._loop.call_later(STALL_CHECK_SECONDS, self._check_stalled, self._sent_bytes, stalled_checks)
+        check = partial(self._check_stalled, self._sent_bytes, stalled_checks)
+        self._loop.call_later(STALL_CHECK_SECONDS, self._guarded(check))
 
     def _check_stalled(self, sent_bytes: int, stalled_checks: int) -> None:
         """Disconnect a client that stays over its output limit without reading anything."""
@@ -468,7 +504,7 @@ class Connection(Session, asyncio.Protocol):
             if left_bytes <= 0:
                 # Yield to other clients and continue in the next event-loop iteration.
                 self._is_sending_due = True
-                self._loop.call_soon(self._send_more)
+                self._loop.call_soon(self._guarded(self._send_more))
                 return
             try:
                 encoded = self._unsent.next_slice()
@@ -499,15 +535,14 @@ class Connection(Session, asyncio.Protocol):
                 self.reply_mode = "on"
         return kept
 
-    def _fail(self, text: str) -> None:
+    def _reject_input(self, text: str) -> None:
         """Send a protocol error after all outstanding replies, then close. An empty ``text`` closes silently."""
         if text:
             self._connections.stats.rejected(None, RequestError(text))
             log.warning(Event.PROTOCOL_BROKEN, address=self.address, error=text)
         self._failure = b"-ERR " + text.encode("latin-1") + b"\r\n" if text else b""
-        self._is_closing = True
         self._pause_reading()
-        self._end_if_answered()
+        self._close_after_replies()
 
     def _keep_socket(self) -> None:
         """Duplicate the socket so that it outlives the transport (gateway/lingering_close)."""
@@ -516,10 +551,38 @@ class Connection(Session, asyncio.Protocol):
             with suppress(OSError):  # out of file descriptors
                 self._lingering = socket.socket(fileno=os.dup(connected.fileno()))
 
-    def _end_if_answered(self) -> None:
-        """Finish closing if no command or reply is outstanding."""
-        if not (self.pending or self.held or self.backlog or self._waiting or self.is_closed):
-            self._end()
+    def _enter(self, phase: Phase) -> bool:
+        """Move to a phase, unless the connection has reached or passed it; return whether it has moved."""
+        if phase.value <= self._phase.value:
+            return False
+        self._phase, self.is_closed = phase, phase is Phase.CLOSED
+        return True
+
+    def _close_after_replies(self) -> None:
+        if self._enter(Phase.CLOSING):
+            self.advance()
+            if not self.is_closed:
+                self._check_closing(None)
+
+    def _check_closing(self, sent_bytes: int | None) -> None:
+        """Abort a closing connection that has sent nothing since the last check."""
+        if self._sent_bytes == sent_bytes:
+            self.close(after_replies=False)
+        elif self._transport is not None:
+            config = self._connections.config
+            seconds = CLOSING_SECONDS + (config.leader_wait_ms + config.outcome_timeout_ms) / 1000
+            self._loop.call_later(seconds, self._guarded(partial(self._check_closing, self._sent_bytes)))
+
+    def _guarded(self, work: Callable[[], None]) -> Callable[[], None]:
+        """Return a callback for the event loop that closes the connection if its work raises an exception."""
+
+        def run() -> None:
+            try:
+                work()
+            except Exception as error:
+                self._connections.fail(self, error)
+
+        return run
 
     def _end(self) -> None:
         if self._transport is None:
@@ -528,7 +591,7 @@ class Connection(Session, asyncio.Protocol):
         if self._failure:
             self._transport.write(self._failure)
             self._keep_socket()
-        self.is_closed = True
+        self._enter(Phase.CLOSED)
         self._transport.close()
 
     def _pause_reading(self) -> None:
@@ -536,24 +599,27 @@ class Connection(Session, asyncio.Protocol):
             self._is_read_paused = True
             self._transport.pause_reading()
 
-    def _resume_reading(self) -> None:
-        # Resume at half of the command limits, so that reading does not toggle with every reply.
-        if (
-            self._is_read_paused
-            and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
-            and not self._is_closing
+    @property
+    def _may_read(self) -> bool:
+        # Reading resumes at half of the command limits, so that it does not toggle with every reply.
+        return (
+            self._phase is OPEN
             and self.pending <= PENDING_MAX // 2
             and len(self.backlog) <= BACKLOG_MAX // 2
+            and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
             and self._transport is not None
             and not self._transport.is_closing()
-        ):
+        )
+
+    def _resume_reading(self) -> None:
+        if self._is_read_paused and self._transport is not None and self._may_read:
             if not self._unread:
                 self._is_read_paused = False
                 self._transport.resume_reading()
             elif not self._is_slice_due:
                 # Buffered input is parsed before the socket is read again.
                 self._is_slice_due = True
-                self._loop.call_soon(self._read_slice)
+                self._loop.call_soon(self._guarded(self._read_slice))
 
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:

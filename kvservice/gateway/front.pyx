@@ -149,6 +149,7 @@ cdef class Front:
     cdef bint _is_flush_due
     cdef int _read_path
     cdef bint _may_write
+    cdef bint _takes_all_databases
     cdef public bint answers_pings
     cdef object _now_s
     cdef long long _wall_clock_ms
@@ -208,10 +209,19 @@ cdef class Front:
         self._begin_pop = begin_pop
         self._adopt_pop = adopt_pop
 
-    def enable_specs(self, may_run: bool, may_transact: bool) -> None:
-        """Enable or disable the commands of the spec table, and transactions."""
-        self._bounds.specs = &self._fast_path.calls.specs if may_run else NULL
-        self._bounds.takes_transactions = may_run and may_transact
+    def enable(self, *, specs: bool, transactions: bool, all_databases: bool) -> None:
+        """Set whether the fast path takes the commands of the spec table, transactions, and databases other than 0."""
+        assert specs or not transactions, "transactions need the spec table"
+        self._bounds.specs = &self._fast_path.calls.specs if specs else NULL
+        self._bounds.takes_transactions = transactions
+        self._takes_all_databases = all_databases
+
+    def check_invariants(self) -> None:
+        """Assert that the state of each client is legal, and that no poll has left commands behind."""
+        assert not (self._is_polling or self._scripts), "a poll was interrupted"
+        assert self._for_log is None and self._for_round is None and self._after_writes is None, "a batch was left"
+        for transport in self._transports:
+            (<Transport>transport)._check_invariants()
 
     def add(self, connected, session) -> Transport:
         """Register a non-blocking socket and its Connection. The caller passes the result to ``connection_made``."""
@@ -223,7 +233,7 @@ cdef class Front:
         transport._session = session
         transport._descriptor = connected.fileno()
         transport._out_bytes_max = 1024 * 1024
-        transport._uses_connection = True
+        transport._use_connection()
         event.events = EPOLLIN
         event.data.ptr = <void*>transport
         if epoll_ctl(self._epoll, EPOLL_CTL_ADD, transport._descriptor, &event) < 0:
@@ -254,6 +264,7 @@ cdef class Front:
         cdef int count, at
         cdef Transport transport
         cdef CommandBatch batch
+        assert not self._is_polling, "a poll began within a poll"
         self._poll_number += 1
         self._read_path = read_path
         self._may_write = may_write
@@ -267,13 +278,19 @@ cdef class Front:
                 # Input that was held back is already buffered here, so epoll would not report it.
                 resumed, self._resumed = self._resumed, []
                 for transport in resumed:
-                    if not transport._is_closed:
-                        self._route_held_input(transport)
+                    if transport._phase < CLOSING:
+                        try:
+                            self._route_held_input(transport)
+                        except Exception as error:
+                            self._fail(transport, error)
             count = epoll_wait(self._epoll, events, EVENTS, 0)
             for at in range(count):
                 transport = <Transport>events[at].data.ptr
-                if not transport._is_closed:
-                    self._serve(transport, events[at].events)
+                if transport._phase != CLOSED:
+                    try:
+                        self._serve(transport, events[at].events)
+                    except Exception as error:
+                        self._fail(transport, error)
         finally:
             self._finish_fast_path()
             self._is_polling = False
@@ -329,7 +346,7 @@ cdef class Front:
             transport._is_blocked = False
             self._update_epoll(transport)
             self._mark_dirty(transport)
-        if events & EPOLLIN and not (transport._is_paused or transport._is_held or transport._has_ended):
+        if events & EPOLLIN and transport._is_reading():
             # If resumed input has already put this client into a batch, its new input waits for the next poll.
             if transport._poll_number != self._poll_number:
                 self._read(transport)
@@ -343,7 +360,7 @@ cdef class Front:
         if had:
             # An incomplete command from the previous read goes in front of the new bytes.
             memcpy(self._chunk, transport._unread.content, had)
-        cdef size_t most = READ_BYTES if transport._uses_connection else SLICE_BYTES
+        cdef size_t most = READ_BYTES if transport._server != FRONT else SLICE_BYTES
         got = receive(transport._descriptor, transport._tls, self._chunk + had, most)
         if got == NOT_NOW:
             return 0
@@ -388,7 +405,7 @@ cdef class Front:
         if kind == OTHER and begins_with_script(at, end) and self._collect_script(transport, at, end):
             return 0
         # Not a fast-path command, or the session's state (MULTI, another database, pending replies) rules it out.
-        if kind == OTHER or (transport._uses_connection and not self._try_fast_path(transport)):
+        if kind == OTHER or (transport._server != FRONT and not self._try_fast_path(transport)):
             return self._hand_over(transport, at, end)
         if kind != CUT and not command.is_write and not transport._waiting and self._read_path == _AT_ONCE:
             # Leading reads are answered now: the local state is current and no earlier reply is outstanding.
@@ -462,7 +479,7 @@ cdef class Front:
         """Take input that is exactly one short script, from a client with nothing outstanding; return whether it is."""
         if transport._waiting or end - at > self._bounds.text_bytes_max:
             return False
-        if transport._uses_connection and not transport._session.fast_path_protocol():
+        if transport._server != FRONT and not transport._session.fast_path_protocol():
             return False
         text = PyBytes_FromStringAndSize(at, end - at)
         args = one_command(text)
@@ -470,7 +487,7 @@ cdef class Front:
             return False
         self._scripts.append((transport._session, [args], text))
         # The session counts the script as pending, and its Connection writes the reply.
-        transport._uses_connection = True
+        transport._use_connection()
         transport._poll_number = self._poll_number
         self._note_read(transport, end - at, 0)
         transport._session.last_name = args[0]
@@ -479,7 +496,7 @@ cdef class Front:
     cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
         """Answer the PINGs at the start of the input, if the client may run them; return the bytes consumed."""
         cdef Py_ssize_t length = 0, size
-        if transport._uses_connection and not self._try_fast_path(transport):
+        if transport._server != FRONT and not self._try_fast_path(transport):
             return 0
         if transport._prefixes is not None and not transport._prefixes[PING_SPEC]:
             return 0
@@ -584,28 +601,27 @@ cdef class Front:
         if transport._counted_pending:
             return False
         cdef int protocol = transport._session.fast_path_protocol()
-        # Older entries replay the SETs of other databases by their function, which differs (fast_path_replay.pxi).
-        if not protocol or (transport._session.db and not self._bounds.takes_transactions):
+        if not protocol or (transport._session.db and not self._takes_all_databases):
             return False
         transport._protocol = protocol
         transport._db = transport._session.db
         transport._prefixes = self._prefixes_of(transport._session)
         transport._is_watching = transport._session.watch
-        transport._uses_connection = transport._batches_use_connection = False
+        transport._server = FRONT
         return True
 
     cdef int _hand_over(self, Transport transport, const char* at, const char* end) except -1:
         """Pass input to the client's Connection."""
         self._count_as_pending(transport)
-        transport._uses_connection = True
+        transport._use_connection()
         text = PyBytes_FromStringAndSize(at, end - at)
         # The Connection may run commands itself, so publish the fast path's accounting first and reload its view of the
         # database afterwards.
         now_ms, stamp_ms = self._fast_path._now_ms, self._fast_path._stamp_ms
         self._finish_fast_path()
-        if self._hits or self._misses or self._fast_path.ran.kinds:
-            self._count()
         try:
+            if self._hits or self._misses or self._fast_path.ran.kinds:
+                self._count()
             transport._session.data_received(text)
         except Exception as error:
             self._report(transport._session, error)
@@ -619,7 +635,7 @@ cdef class Front:
         cdef Pop pop = transport._pop
         transport._pop = None
         transport._waiting -= 1
-        transport._uses_connection = True
+        transport._use_connection()
         pop.caller = self._adopt_pop(transport._session, pop.text, pop.begun)
         return 0
 
@@ -647,17 +663,25 @@ cdef class Front:
 
     cdef int _end(self, Transport transport) except -1:
         """Handle end of input: the client has closed its sending side."""
-        transport._has_ended = True
+        transport._enter(INPUT_ENDED)
         self._update_epoll(transport)
         self._count_as_pending(transport)
-        transport._uses_connection = True
+        transport._use_connection()
         if not transport._session.eof_received():
             transport.close()
         return 0
 
+    cdef int _fail(self, Transport transport, object error) except -1:
+        """Drop a client after an unexpected exception, so that the others are still served."""
+        if isinstance(error, MemoryError):
+            # A batch may have the client's commands without their payload, so it must not be used.
+            raise error
+        self._report(transport._session, error)
+        return self._drop(transport)
+
     cdef int _drop(self, Transport transport) except -1:
-        if not transport._is_closed:
-            transport._is_closed = True
+        if transport._phase != CLOSED:
+            transport._enter(CLOSED)
             epoll_ctl(self._epoll, EPOLL_CTL_DEL, transport._descriptor, NULL)
             self._dropped.append(transport)
             self._send_soon(transport)
@@ -688,12 +712,9 @@ cdef class Front:
 
     cdef int _update_epoll(self, Transport transport) except -1:
         cdef epoll_event event
-        cdef bint reads = not (
-            transport._is_paused or transport._is_held or transport._has_ended or transport._is_closing
-        )
-        if transport._is_closed:
+        if transport._phase == CLOSED:
             return 0
-        event.events = (EPOLLIN if reads else 0) | (EPOLLOUT if transport._is_blocked else 0)
+        event.events = (EPOLLIN if transport._is_reading() else 0) | (EPOLLOUT if transport._is_blocked else 0)
         event.data.ptr = <void*>transport
         epoll_ctl(self._epoll, EPOLL_CTL_MOD, transport._descriptor, &event)
         return 0
@@ -707,7 +728,10 @@ cdef class Front:
             dirty, self._dirty = self._dirty, []
             for transport in dirty:
                 transport._is_dirty = False
-                self._send(transport)
+                try:
+                    self._send(transport)
+                except Exception as error:
+                    self._fail(transport, error)
         while self._dropped:
             gone, self._dropped = self._dropped, []
             for transport in gone:
@@ -722,7 +746,7 @@ cdef class Front:
 
     cdef int _send(self, Transport transport) except -1:
         cdef ssize_t sent
-        if transport._is_closed:
+        if transport._phase == CLOSED:
             return 0
         if transport._out.size and not transport._is_blocked:
             sent = transmit(transport._descriptor, transport._tls, transport._out.content, transport._out.size)
@@ -748,6 +772,6 @@ cdef class Front:
         elif transport._is_full and transport._out.size <= transport._out_bytes_max // 4:
             transport._is_full = False
             transport._session.resume_writing()
-        if transport._is_closing and not transport._out.size:
+        if transport._phase == CLOSING and not transport._out.size:
             self._drop(transport)
         return 0

@@ -126,10 +126,10 @@ cdef class CommandBatch:
                     continue
                 transport = <Transport>caller
                 stopped = at
-                if not transport._batches_use_connection:
+                if transport._server != CONNECTION:
                     front._turn_to(transport)
                     # The writes of a disconnected client are in the log and must still run; discard the replies.
-                    out = &front._discarded if transport._is_closed else &transport._out
+                    out = &front._discarded if transport._phase == CLOSED else &transport._out
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, None)
                     except MemoryError as error:
@@ -141,7 +141,7 @@ cdef class CommandBatch:
                     front._answered(transport)
                 if stopped < end:
                     # Once the Connection produces one reply it must produce all later ones, to keep their order.
-                    transport._uses_connection = transport._batches_use_connection = True
+                    transport._server = CONNECTION
                     rest.append((transport._session, self._commands.content[stopped:end]))
                 self._remove_from_batch(transport, counted)
                 at = end
@@ -160,7 +160,7 @@ cdef class CommandBatch:
         cdef Transport transport = pop.transport
         if pop.caller is not None:
             return False
-        if not (transport._is_closed or transport._is_closing or transport._batches_use_connection):
+        if transport._phase < CLOSING and transport._server != CONNECTION:
             front._turn_to(transport)
             if front._run(self._commands.content, at, end, &transport._out, transport._protocol, None) == end:
                 transport._pop = None
@@ -171,6 +171,7 @@ cdef class CommandBatch:
         return False
 
     cdef int _remove_from_batch(self, Transport transport, list counted) except -1:
+        assert transport._waiting > 0, "a client has left a batch twice"
         transport._waiting -= 1
         if transport._waiting < transport._counted_pending:
             transport._counted_pending -= 1
@@ -190,6 +191,7 @@ cdef class CommandBatch:
         cdef Py_ssize_t place, at = 0
         cdef list calls = []
         cdef Pop pop
+        assert self._next == 0, "a batch that has begun to run is handed back"
         for place in range(self.callers):
             caller = self._transports[place]
             if type(caller) is Pop:
@@ -204,7 +206,7 @@ cdef class CommandBatch:
             self._front._count_as_pending(transport)
             transport._waiting -= 1
             transport._counted_pending -= 1
-            transport._uses_connection = True
+            transport._use_connection()
             if not transport._waiting:
                 transport._waits_for_round = False
             if transport._is_held:

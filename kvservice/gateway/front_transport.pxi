@@ -1,7 +1,21 @@
 # One client socket, with the interface of an asyncio transport. Included by front.pyx.
 
+# The life cycle of a socket. It moves only forward (``Transport._enter``).
+cdef enum Phase:
+    OPEN
+    INPUT_ENDED  # the client has closed its sending side
+    CLOSING  # the buffered output is still sent
+    CLOSED
+
+# Who answers a client's commands.
+cdef enum Server:
+    FRONT
+    CONNECTION_AFTER_BATCHES  # new input goes to the Connection, but the front answers what it has batched
+    CONNECTION  # the Connection has written a reply, so it must also answer the commands that are in batches
+
+
 cdef class Transport:
-    """The socket of one client."""
+    """The socket of one client. ``_check_invariants`` says which combinations of its fields are legal."""
 
     cdef Front _front
     cdef object _socket
@@ -19,29 +33,53 @@ cdef class Transport:
     cdef int _waiting  # batches that hold commands of this client
     cdef int _counted_pending  # how many of those the session counts as pending
     cdef long long _poll_number
-    cdef bint _waits_for_round
-    cdef bint _uses_connection  # new input goes to the Connection
-    cdef bint _batches_use_connection  # so do the commands that are already in batches
-    cdef bint _is_dirty
+    cdef bint _waits_for_round  # its only batch is one of reads
+    cdef Phase _phase
+    cdef Server _server
+    # Flow control: each of these changes independently of the others.
     cdef bint _is_held  # reading was stopped by the front
     cdef bint _is_paused  # reading was stopped by the Connection
+    cdef bint _is_dirty  # the next flush sends its output
     cdef bint _is_blocked  # the socket buffer is full
     cdef bint _is_full  # pause_writing has been called
-    cdef bint _has_ended
-    cdef bint _is_closing
-    cdef bint _is_closed
 
     def __dealloc__(self):
         free(self._unread.content)
         free(self._out.content)
 
+    cdef inline void _enter(self, Phase phase) noexcept:
+        if phase > self._phase:
+            self._phase = phase
+
+    cdef inline void _use_connection(self) noexcept:
+        """Send new input to the Connection."""
+        if self._server == FRONT:
+            self._server = CONNECTION_AFTER_BATCHES
+
+    cdef inline bint _is_reading(self) noexcept:
+        return self._phase == OPEN and not (self._is_paused or self._is_held)
+
+    cdef int _check_invariants(self) except -1:
+        assert 0 <= self._counted_pending <= self._waiting, "a batch that has ended still counts as pending"
+        if self._phase == CLOSED:
+            return 0
+        assert self._counted_pending <= self._session.pending, "the session has lost count of a batch"
+        assert self._pop is None or self._waiting == 1, "a blocking pop is not its client's only command"
+        assert not self._waits_for_round or self._waiting == 1, "a batch follows reads that wait for a round"
+        assert not self._is_held or self._waiting, "input is held, and no batch is going to resume it"
+        if self._out.size or self._phase == CLOSING:
+            assert self._is_dirty or self._is_blocked, "nothing is going to send the output, or to close the socket"
+        if self._server == FRONT:
+            assert not (self._session.pending or self._session.backlog), "the front could overtake the Connection"
+        return 0
+
     def recheck_fast_path(self) -> None:
         """Make the front ask the Connection, before the next command, whether the fast path still applies."""
-        self._uses_connection = True
+        self._use_connection()
 
     def leave_fast_path(self) -> None:
         """Leave the fast path, also for the commands that are already in batches."""
-        self._uses_connection = self._batches_use_connection = True
+        self._server = CONNECTION
 
     # -- the asyncio transport interface
 
@@ -67,7 +105,7 @@ cdef class Transport:
 
     def write(self, text: bytes) -> None:
         """Send bytes by the next event-loop iteration. May call ``pause_writing`` before it returns."""
-        if not self._is_closed:
+        if self._phase != CLOSED:
             put(&self._out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             self._front._send_soon(self)
             if self._out.size > WRITE_BYTES:
@@ -75,7 +113,7 @@ cdef class Transport:
 
     def close(self) -> None:
         """Close once the buffered output has been sent."""
-        self._is_closing = True
+        self._enter(CLOSING)
         self._front._update_epoll(self)
         self._front._send_soon(self)
 
@@ -88,7 +126,7 @@ cdef class Transport:
 
     def is_closing(self) -> bool:
         """Return whether the transport is closing or closed."""
-        return self._is_closing or self._is_closed
+        return self._phase >= CLOSING
 
     def pause_reading(self) -> None:
         """Stop reading from the client."""

@@ -77,6 +77,23 @@ class Gate:
         """Write all buffered replies."""
         self._front.flush()
 
+    def check_invariants(self) -> None:
+        """Assert that the state of each client's socket is legal. Call it between callbacks of the event loop."""
+        self._front.check_invariants()
+
+    def _set_level(self, level: int) -> None:
+        """Enable what the front may batch at a feature level."""
+        self._level = level
+        self._specs.enable(level)
+        self._front.enable(
+            # Every member must be able to apply the commands of the spec table.
+            specs=level > OLDEST_LEVEL,
+            # Before this level, a compiled SET and its function treat blocked clients differently.
+            transactions=level >= LEVEL_3,
+            # Older entries replay the SETs of other databases by their function, which differs (fast_path_replay.pxi).
+            all_databases=level >= LEVEL_3,
+        )
+
     def _poll_soon(self) -> None:
         if not self._is_poll_due:
             self._is_poll_due = True
@@ -97,12 +114,8 @@ class Gate:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()
             front.answers_pings = at_once or not connections.checks_each_command
-            # A command of the spec table is batched only once every member can apply it. Transactions also wait
-            # for the level from which a compiled SET and its function treat blocked clients alike.
             if self._level != machine.level:
-                self._level = machine.level
-                self._specs.enable(self._level)
-                front.enable_specs(self._level > OLDEST_LEVEL, self._level >= LEVEL_3)
+                self._set_level(machine.level)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
             writes, reads, reads_after_writes, scripts, served = front.poll(

@@ -17,6 +17,7 @@ from typing import Final
 
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.status import code_of, outcome_of, text_of
+from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
@@ -79,7 +80,7 @@ def to_value(reply: Reply, level: int = 1) -> kv_pb2.Value:
         raise ReplyTooDeep
     if reply is None or isinstance(reply, NullArray):
         return kv_pb2.Value(null="NULL_VALUE")
-    if isinstance(reply, bytes):
+    if type(reply) is bytes:
         return kv_pb2.Value(bulk=reply)
     if isinstance(reply, bool):
         return kv_pb2.Value(boolean=reply)
@@ -99,6 +100,8 @@ def to_value(reply: Reply, level: int = 1) -> kv_pb2.Value:
             kv_pb2.MapEntry(key=to_value(key, level + 3), value=to_value(value, level + 3)) for key, value in items
         ]
         return kv_pb2.Value(map=kv_pb2.MapValue(entries=pairs))
+    if not isinstance(reply, list) or isinstance(reply, ENCODED_LISTS):
+        raise TypeError(f"{type(reply).__name__} cannot be converted to protobuf")
     if isinstance(reply, PairsReply):
         reply = reply.pairs()
     values = kv_pb2.ArrayValue(values=[to_value(item, level + 2) for item in reply])

@@ -137,7 +137,6 @@ class CallBatch(CollectingSession[None]):
         if not self.is_closed:
             self._refuse(self._batch.calls, SessionEnded())
             self.waiting.clear()
-            self.backlog.clear()
             self._fast_path.backend.connections.disconnected(self)
             self._end()
 

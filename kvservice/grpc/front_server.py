@@ -200,6 +200,16 @@ class FrontServer:
     # -- calls
 
     def _begin(self, calls: list[Call]) -> None:
+        """Start the calls of a poll. A bug ends them all, because it is not known which have been started."""
+        try:
+            self._start_calls(calls)
+        except Exception as error:
+            for call in calls:
+                call.finish(*ending_of(InternalError(f"unexpected {type(error).__name__}")))
+            context = {"message": "calls could not be started", "exception": error, "protocol": self}
+            self._loop.call_exception_handler(context)
+
+    def _start_calls(self, calls: list[Call]) -> None:
         """Start a servicer task for each call of a poll that the fast path does not take."""
         for call in calls if self.take_fast_path is None else self.take_fast_path(calls):
             method: Method = call.method
@@ -248,7 +258,9 @@ class FrontServer:
             raise
         except Exception as error:
             call.finish(*ending_of(InternalError(f"unexpected {type(error).__name__}")))
-            self._loop.call_exception_handler({"message": f"{method.path} failed", "exception": error})
+            self._loop.call_exception_handler(
+                {"message": f"{method.path} failed", "exception": error, "protocol": self}
+            )
         finally:
             call.on_message = call.on_closed = None
             self.flush_soon()

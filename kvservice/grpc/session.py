@@ -21,7 +21,7 @@ from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.session import Forbids, Routing
+from kvservice.protocol.session import Forbids, Hold, Routing
 from kvservice.protocol.table import Args, CommandTable
 from redan.kv.v1 import kv_pb2
 
@@ -99,19 +99,15 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), future))
         self._connections.submit(self, commands, None)
-        if self.held:
+        if self.holds:
             self._connections.this_node.held_calls.add(self)
-        if self.held and self.due_s < inf and self._connections.replica.pauses.has(self):
+        if self.due_s < inf and Hold.PAUSE in self.holds:
             self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
         return future
 
     def _end_hold(self) -> None:
         """Fail a call that CLIENT PAUSE has held until its deadline."""
-        if (
-            self._connections.replica.pauses.has(self)
-            and len(self.waiting) == 1
-            and not (self.pending or self.collected)
-        ):
+        if Hold.PAUSE in self.holds and len(self.waiting) == 1 and not self.has_begun:
             self.backlog.clear()
             self.waiting.popleft()[1].set_exception(DeadlinePassed())
 
@@ -155,7 +151,6 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         """Close the session and cancel its outstanding batches."""
         self.is_closed = True
         self.due_s = 0.0
-        self.backlog.clear()
         for _count, future in self.waiting:
             future.cancel()
         self.waiting.clear()

@@ -1,9 +1,12 @@
 """Handles unexpected exceptions that reach the event loop.
 
-Guarantees: each is logged with its traceback. One that passed through the Raft driver stops the node at once: the
-sequence of persist, send, apply and answer was interrupted, so the node's next action could be wrong. The node also
-stops if the exception left a long entry half applied, or interrupted the code that holds the calls of many clients.
-Those clients would otherwise wait for ever, and are disconnected instead.
+Guarantees: each is logged with its traceback, and leaves no client waiting. The first row that applies decides how:
+
+    it passed through CORE                  the node stops at once, which disconnects all clients
+    its session has been ended already      nothing more happens (dispatch/defects)
+    it passed through SERVING               the node stops: it is not known whose commands were left unfinished
+    it passed through NODE_COMMANDS         the clients that await a node command, such as SAVE, are disconnected
+
 A connection that ends with a network error is not a bug, and goes to the event loop's default handler.
 Leaves to the caller: stopping (process/server). Exceptions in commands never get here; they become error replies.
 Reference: asyncio, ``loop.set_exception_handler``, for the keys of a context.
@@ -16,6 +19,7 @@ from collections.abc import Callable
 from traceback import walk_tb
 from typing import Any, Final
 
+from kvservice.dispatch.defects import SessionFailedError
 from kvservice.observability.logs import Event, Log
 
 CORE: Final = (
@@ -24,13 +28,32 @@ CORE: Final = (
     "kvservice.dispatch.router",
     "kvservice.dispatch.forwarding.forwarder",
     "kvservice.dispatch.scripts.scheduler",
+    "kvservice.dispatch.holds",
+    "kvservice.protocol.collecting_session",
 )
-"""Modules whose calls must not be interrupted."""
+"""Modules whose calls must not be interrupted. The Raft driver's next action could be wrong, an entry would stay half
+applied, or the calls of other clients would be lost."""
+SERVING: Final = (
+    "kvservice.dispatch.",
+    "kvservice.gateway.front",
+    "kvservice.gateway.gate",
+    "kvservice.gateway.outbox",
+    "kvservice.grpc.fast_path",
+    "kvservice.shards.keyless",
+    "kvservice.shards.relay",
+    "kvservice.shards.routing",
+    "kvservice.shards.unrouted",
+)
+"""Modules whose callbacks carry the commands and replies of clients."""
+NODE_COMMANDS: Final = tuple(f"kvservice.{name}." for name in ("cluster", "node", "process", "shards", "snapshots"))
+"""Packages with timers and tasks that finish node commands."""
 
 log = Log("server")
 
 
-def watch_loop(loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -> None:
+def watch_loop(
+    loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None], fail_node_commands: Callable[[], None]
+) -> None:
     """Log whatever reaches the loop, and call ``on_broken`` if the node cannot be trusted any more."""
 
     def handle(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -38,15 +61,24 @@ def watch_loop(loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -
         if isinstance(error, OSError) and "transport" in context:
             loop.default_exception_handler(context)
             return
-        is_broken = error is not None and "future" not in context and is_of_core(error)
-        # An exception that was never retrieved from a future is only logged: no code was waiting for that result.
+        # A transport that reports an exception of its protocol also closes the connection.
+        has_ended_session = "protocol" in context
+        if isinstance(error, SessionFailedError):
+            error, has_ended_session = error.__cause__, True
         log.error(Event.DEFECT_FOUND, text=context.get("message", ""), error=repr(error), exc_info=error)
-        if is_broken:
+        if error is None:
+            return
+        # An exception that was never retrieved from a future has interrupted only the task that raised it.
+        if "future" not in context and passed_through(CORE if has_ended_session else CORE + SERVING, error):
             on_broken()
+        elif not has_ended_session and passed_through(NODE_COMMANDS, error) and not loop.is_closed():
+            # A future reports its exception when it is freed, which can be in the middle of other work, on any thread.
+            loop.call_soon_threadsafe(fail_node_commands)
 
     loop.set_exception_handler(handle)
 
 
-def is_of_core(error: BaseException) -> bool:
-    """Return whether an exception passed through a module whose calls must not be interrupted."""
-    return any(str(frame.f_globals.get("__name__", "")).startswith(CORE) for frame, _ in walk_tb(error.__traceback__))
+def passed_through(modules: tuple[str, ...], error: BaseException) -> bool:
+    """Return whether an exception passed through a module whose name begins with one of the given ones."""
+    frames = walk_tb(error.__traceback__)
+    return any(str(frame.f_globals.get("__name__", "")).startswith(modules) for frame, _line in frames)

@@ -119,7 +119,7 @@ class Server:
         self.loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
         self._failed = asyncio.Event()
-        watch_loop(self.loop, self._broken)
+        watch_loop(self.loop, self._broken, lambda: self.connections.fail_node_commands())
         systemd.start_watchdog(self.loop)
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self._stop.set)
@@ -333,7 +333,7 @@ class Server:
         self._end_at_once()
 
     def _broken(self) -> None:
-        """Stop at once after a bug in the Raft driver, whose next message could be wrong."""
+        """Stop at once after a bug that has left the node in an unknown state (process/defects)."""
         self._exit_code = self._exit_code or EXIT_FAILURE
         self._end_at_once()
 

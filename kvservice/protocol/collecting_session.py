@@ -32,6 +32,16 @@ class CollectingSession(Session, Generic[Submission]):
         """Handle the complete list of replies to a submission."""
         raise NotImplementedError
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether any outstanding command has left the backlog, and so may have been applied."""
+        return sum(map(len, self.backlog)) < sum(count for count, _submission in self.waiting)
+
+    def fail(self, error: RedanError, /) -> None:
+        """Answer the outstanding commands with an error, and close."""
+        self.deliver([ErrorReply(error)] * (sum(count for count, _submission in self.waiting) - len(self.collected)))
+        self.close(after_replies=False)
+
     def deliver(self, replies: list[Reply]) -> None:
         """Assign replies to the outstanding submissions. Hot path."""
         waiting = self.waiting

@@ -17,7 +17,7 @@ from typing import Final, cast
 
 import hiredis
 
-from kvservice.protocol.long_reply import EncodedPart, LongReply, Unrolled
+from kvservice.protocol.long_reply import EncodedPart, LongReply, PackedPieces, Unrolled
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import (
     OK,
@@ -161,6 +161,8 @@ def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[byte
         case dict():
             head = b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply))
             return head, list(chain.from_iterable(reply.items()))
+        case PackedPieces():
+            raise TypeError("a reply that was packed for another node cannot be encoded as RESP")
         case Several() | Unrolled():
             return b"", reply
         case PairsReply() | MapReply() if protocol == _PAIRED_IN[type(reply)]:

@@ -35,7 +35,7 @@ class Freed(Protocol):
 class LongReply(DeferredReply):
     """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
-    __slots__ = ("copies", "cursor", "is_heavy", "kind", "pieces", "size")
+    __slots__ = ("copies", "cursor", "is_from_peer", "is_heavy", "kind", "pieces", "size")
 
     def __init__(self, kind: type, pieces: Pieces, cursor: bytes | None = None) -> None:
         self.kind = kind
@@ -49,15 +49,14 @@ class LongReply(DeferredReply):
         """An upper bound on the number of elements to be visited."""
         self.is_heavy = False
         """Whether the elements are long strings, which share memory with the keyspace until they are encoded."""
-
-    def __iter__(self) -> Iterator[Reply]:
-        return chain.from_iterable(self.pieces)
+        self.is_from_peer = False
+        """Whether another node has run and counted the command, and the pieces only have to be decoded."""
 
     def whole(self) -> Reply:
         """Build the complete reply now."""
         if self.kind is int:
             return sum(map(len, self.pieces))
-        return self.shaped(self)
+        return self.shaped(chain.from_iterable(self.pieces))
 
     def shaped(self, elements: Iterable[Reply]) -> Reply:
         """Return the reply that has these elements."""
@@ -87,3 +86,7 @@ class Unrolled(list[Reply]):
     """One reply for a Redis client, as a sequence of parts that are encoded without an enclosing array."""
 
     __slots__ = ()
+
+
+ENCODED_LISTS: Final = (PackedPieces, Unrolled)
+"""These lists are not arrays. Only the encoder for which one was built may accept it."""

@@ -11,7 +11,7 @@ Reference: RESP3 specification.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from kvservice.errors import RedanError, forget_frames
@@ -173,12 +173,12 @@ class Pending:
 
 
 class DeferredReply:
-    """A reply whose elements are produced later. The only subclass is ``LongReply`` (protocol/long_reply)."""
+    """A reply whose elements are produced later. The only subclass is ``LongReply`` (protocol/long_reply).
+
+    It is not iterable, so that no encoder can mistake it for an array.
+    """
 
     __slots__ = ()
-
-    def __iter__(self) -> Iterator[Reply]:
-        raise NotImplementedError
 
 
 Reply: TypeAlias = (

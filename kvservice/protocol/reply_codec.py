@@ -27,7 +27,7 @@ import msgspec
 
 from kvservice import errors
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.protocol.long_reply import KINDS, LongReply, PackedPieces
+from kvservice.protocol.long_reply import ENCODED_LISTS, KINDS, LongReply, PackedPieces
 from kvservice.protocol.reply import (
     NULL_ARRAY,
     OK,
@@ -150,7 +150,7 @@ def _pack(reply: Reply, frames_left: int) -> Packed:
             return _pack_double(reply)
         case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
             return _pack_extension(_LISTS[type(reply)], reply, frames_left)
-        case list():
+        case list() if kind not in ENCODED_LISTS:
             inner = _after_nesting(frames_left, _ARRAY_FRAMES)
             if set(map(type, reply)) <= _STRINGS:
                 return cast("Packed", reply)
@@ -240,7 +240,9 @@ def _unpack_long(encoded: bytes) -> LongReply:
     kind, cursor, *pieces = _decode(encoded)
     if kind not in range(len(KINDS)) or type(cursor) not in _STRINGS or not set(map(type, pieces)) <= {bytes}:
         raise RepliesDamaged("a long reply must consist of a kind, a cursor and a list of pieces")
-    return LongReply(KINDS[kind], map(decode_replies, pieces), cursor)
+    reply = LongReply(KINDS[kind], map(decode_replies, pieces), cursor)
+    reply.is_from_peer = True
+    return reply
 
 
 def _pack_error(error: RedanError) -> list[bytes]:

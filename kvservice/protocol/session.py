@@ -3,18 +3,19 @@
 Guarantees: replies are delivered in command order. ``pending`` counts the submissions that await a commit, a ReadIndex
 round or the leader's response, so that the client's later commands can be ordered after them.
 Leaves to subclasses: encoding and writing replies (``deliver``), closing, and buffer sizes.
-Invariant: while ``held`` is true, incoming commands are appended to ``backlog`` and none of them runs.
+Invariant: while the session has ``holds``, incoming commands are appended to ``backlog`` and none of them runs.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from enum import Enum, auto
+from enum import Enum, IntEnum, auto
 from math import inf
 from typing import Final, Protocol
 
 from kvservice.errors import RedanError
+from kvservice.protocol.lanes import NO_LANE, Lane
 from kvservice.protocol.reply import Pending, Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.tracking_mode import ScriptReads, TrackingMode
@@ -22,8 +23,43 @@ from kvservice.protocol.transaction import Transaction
 
 SESSION_BYTES: Final = 5_300
 """The memory of an idle connection (session, parser and transport), measured with 3,000 of them."""
-NO_LANE: Final = 0
-"""The ``lane`` of a session whose pending submissions no later one may join."""
+
+
+class Hold(IntEnum):
+    """What a held session waits for (dispatch/holds). The members are integers only because those hash faster."""
+
+    CALLS = auto()
+    """The replies to its pending calls."""
+    REPLY = auto()
+    """The reply to a blocking command or a slow node command, which is ``Session.awaited``."""
+    PAUSE = auto()
+    """The end of CLIENT PAUSE, or of an entry that is half applied (dispatch/pauses)."""
+    MEMORY = auto()
+    """Room for its write, which other writes have reserved (dispatch/leader/admitted_writes)."""
+    EVICTION = auto()
+    """The eviction that its last write has caused (dispatch/leader/maxmemory)."""
+    SPECULATION = auto()
+    """The speculative run of its long write (dispatch/slicing/speculator)."""
+    SLOT = auto()
+    """A slot that is on its way to this shard (shards/routing)."""
+    REROUTING = auto()
+    """Its commands that may have to be repeated on other shards (shards/unrouted)."""
+
+
+class RoutedCall(Protocol):
+    """What a session needs to know of one of its calls (dispatch/batch)."""
+
+    @property
+    def commands(self) -> list[Args]:
+        """Its unanswered commands."""
+
+    @property
+    def arrived_ns(self) -> int:
+        """When it arrived. This identifies it among the session's calls, also when only a part of it is left."""
+
+    @property
+    def may_change_data(self) -> bool:
+        """Whether it has writes or scripts."""
 
 
 class Routing(Enum):
@@ -66,9 +102,6 @@ class Session:
     kind = "normal"
     """The client type for CLIENT LIST. ``internal`` is the node itself, ``remote`` a client of another node."""
     routing = Routing.LOCAL
-    sent_as: tuple[bytes, int] | None = None
-    """For a remote client: the origin and id of the call being submitted, if the entry's origin header is to list it.
-    """
     due_s = inf
     """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""
     waited_s = 0.0
@@ -135,15 +168,18 @@ class Session:
         self.pending = 0
         """The number of submissions that await a commit, a ReadIndex round or the leader's response.
 
-        Only ``add_pending`` and ``remove_pending`` change it.
+        Only ``add_call``, ``add_pending`` and ``remove_pending`` change it.
         """
         self.forwarded_calls = 0
         """How many of those are being forwarded (dispatch/forwarding)."""
         self.lane = NO_LANE
-        """The queue in which the pending submissions wait (dispatch/router). Meaningless if there are none."""
+        """The route that the pending submissions have taken. Meaningless if there are none."""
         self.is_in_doubt = False
         """Whether the last write had an unknown outcome, so that the replicas that WAIT counts may not have it."""
-        self.held = False
+        self.holds: tuple[Hold, ...] = ()
+        """Why the session's next commands wait in ``backlog``; empty if they need not."""
+        self.on_calls_answered: Callable[[Session], None] | None = None
+        """Called when ``pending`` falls to 0. It is set together with ``Hold.CALLS``."""
         self.backlog: deque[list[Args]] = deque()
         self.awaited: Pending | None = None
         """The pending reply of a slow node command, such as WAIT, SAVE or DEBUG SLEEP."""
@@ -180,21 +216,45 @@ class Session:
         self._transaction = transaction
         self.update_flags()
 
-    def add_pending(self, count: int = 1) -> None:
-        """Count submissions whose replies come later; hot."""
+    def may_enter(self, lane: Lane) -> bool:
+        """Return whether a call for a lane would stay behind the session's pending calls. Hot path."""
+        return not self.pending or self.lane in lane.may_follow
+
+    def add_call(self, _call: RoutedCall, lane: Lane, /) -> None:
+        """Count a call that the router has taken. Hot path."""
+        self.pending += 1
+        self.lane = lane
+
+    def add_pending(self, lane: Lane = NO_LANE, count: int = 1) -> None:
+        """Count other work whose replies come later, such as a command batch or a long reply."""
         self.pending += count
+        self.lane = lane
+
+    def leave_lane(self) -> None:
+        """Let no further call follow the pending ones."""
+        self.lane = NO_LANE
 
     def remove_pending(self) -> None:
-        """Stop counting a submission; hot.
-
-        The caller either submits it again, or sees to it that the session is released (``Runner.settle``).
-        ``Runner.answer`` does that after it has delivered the replies.
-        """
+        """Stop counting a submission, which the caller now answers or submits again. Hot path."""
         assert self.pending > 0, "a submission has ended twice"
         self.pending -= 1
+        if self.on_calls_answered is not None and not self.pending:
+            self.on_calls_answered(self)
 
-    def sent_as_of(self, _position: int, /) -> tuple[bytes, int] | None:
-        """Like ``sent_as``, for one of the calls that await their replies; position 0 is the oldest."""
+    def advance(self) -> None:
+        """Do what was waiting for the session's commands, such as closing.
+
+        It is called when a hold or a submission has ended without a delivery of replies.
+        """
+
+    def check_invariants(self) -> None:
+        """Assert what is true of every open session between two callbacks of the event loop."""
+        assert 0 <= self.forwarded_calls <= self.pending, "a forwarded call does not count as pending"
+        assert self.holds or not self.backlog, "a backlog has nothing to wait for"
+        assert self.awaited is None or Hold.REPLY in self.holds, "commands could overtake an awaited reply"
+
+    def sent_as_of(self, _call: RoutedCall, /) -> tuple[bytes, int] | None:
+        """Return the origin and id under which an entry's origin header lists a pending call, if it does."""
         return None
 
     def update_flags(self) -> None:
@@ -259,8 +319,12 @@ class Session:
         """Send complete, already encoded push messages. They may go between any two replies."""
         raise NotImplementedError
 
-    def give_back(self) -> None:
-        """Report that the submissions after the first ``pending`` were not applied and will not be retried here.
+    def fail(self, _error: RedanError, /) -> None:
+        """End the session after a bug. Outstanding commands get the error, if it is known which they are."""
+        self.close(after_replies=False)
+
+    def give_back(self, call: RoutedCall) -> None:
+        """Report that a call was not applied, and will not be retried here. The same will be true of all later ones.
 
         Only for ``remote`` sessions, whose own node retries them.
         """

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from kvservice import errors
 from kvservice.errors import RedanError, RequestError
 from kvservice.protocol.encoding import format_double
+from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 
 Call: TypeAlias = Callable[[list[bytes], int], Reply]
@@ -74,7 +75,7 @@ def as_tables(reply: Reply, protocol: int) -> LuaValue:
 def to_lua(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
     """Return a reply as a script sees it."""
     match reply:
-        case bytes():
+        case bytes() if type(reply) is bytes:
             return reply
         case bool():
             return reply if protocol == 3 else int(reply)
@@ -120,7 +121,7 @@ def _structured(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
             return elements(reply.pairs())
         case PairsReply() if protocol == 3:
             return elements(reply.pairs())
-        case list():
+        case list() if type(reply) not in ENCODED_LISTS:
             return elements(reply)
         case _:
             raise TypeError(f"{type(reply).__name__} cannot be passed to a script")

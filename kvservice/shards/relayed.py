@@ -86,7 +86,7 @@ class RelayedSession(CollectingSession[OnReplies]):
             blocked.unblock(self, by_error=True)
         elif self.awaited is not None and self.awaited.give_up is not None:
             self.awaited.give_up()
-        elif self.backlog and not self.pending:
+        elif self.backlog and not self.has_begun:
             self._end(ErrorReply(Unblocked()))
 
     def leave(self) -> None:
@@ -101,7 +101,6 @@ class RelayedSession(CollectingSession[OnReplies]):
         if self.is_closed:
             return
         self.is_closed, self.due_s = True, 0.0
-        self.backlog.clear()
         self._release_memory()
         self._connections.disconnected(self)
         for count, answered in self.waiting:
@@ -141,6 +140,7 @@ class Relayed:
         self._connections = connections
         self._replica = connections.replica
         self._table = connections.replica.machine.tables.of(ShardTable)
+        self._undelivered = connections.replica.blocked.undelivered
         self._callers: dict[Link, _Caller] = {}
         received.on(messages.REQUEST, self._request_received)
         received.on(messages.CONTROL, self._control_received)
@@ -219,7 +219,7 @@ class Relayed:
 
     def _answer_or_offer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
         # A blocking command is alone in its request.
-        if len(replies) > 1 or not self._replica.blocked.has_popped(request.commands[0], replies[0]):
+        if len(replies) > 1 or not self._undelivered.has_popped(request.commands[0], replies[0]):
             # The replies share their values with the keyspace, whereas their encoding is a copy of each.
             room_bytes = min(self._replica.this_node.buffers.bytes_max // 2, REPLY_BYTES_MAX) - link.queued_bytes
             if size_of(replies) > room_bytes:
@@ -248,7 +248,7 @@ class Relayed:
             self._connections.watches.forget(caller.watches.pop(control.watch, b""))
         elif control.action is Action.ACCEPT:
             if (offered := caller.offered.pop(control.number, None)) is not None:
-                self._replica.blocked.send_offer(offered[2], partial(self._offer_decided, link, *offered[:2]))
+                self._undelivered.send_offer(offered[2], partial(self._offer_decided, link, *offered[:2]))
         elif control.number in caller.sessions and control.action is Action.UNBLOCK:
             caller.sessions[control.number].unblock()
         elif control.number in caller.sessions:
@@ -259,7 +259,7 @@ class Relayed:
             # This node was taken for dead, and another client may have the elements. The caller asks again.
             self._answer(link, request.number, {}, [ErrorReply(ShardUnreachable("the owner of the slot was cut off"))])
         elif link.is_closed:
-            self._replica.blocked.give_back(self._replica.ids.new_name(), request.db, request.commands[0], reply)
+            self._undelivered.put_back(request.db, request.commands[0], reply)
         else:
             self._answer(link, request.number, {}, [reply])
 
@@ -268,10 +268,7 @@ class Relayed:
         for session in caller.sessions.values():
             # Nothing is sent on a closed link.
             session.leave()
-        # The newest first, so that a list gets its order back.
-        for request, reply, name in reversed(caller.offered.values()):
-            self._replica.blocked.give_back(
-                name or self._replica.ids.new_name(), request.db, request.commands[0], reply
-            )
+        for request, reply, name in caller.offered.values():
+            self._undelivered.put_back(request.db, request.commands[0], reply, name)
         for name in caller.watches.values():
             self._connections.watches.forget(name)

@@ -62,7 +62,7 @@ class RelayedWait(Pending):
     def _answered(self, replies: list[Reply]) -> None:
         [reply], replica = replies, self._relay.replica
         if self.is_resolved or self._session.is_closed:
-            replica.blocked.give_back(replica.ids.new_name(), self._session.db, self._command.args, reply)
+            replica.blocked.undelivered.put_back(self._session.db, self._command.args, reply)
         is_unserved = isinstance(reply, ErrorReply) and isinstance(reply.cause, NotAppliedError)
         super().resolve(self._instead if is_unserved and self._instead is not None else reply)
 

@@ -26,7 +26,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.session import NO_LANE, Routing, Session
+from kvservice.protocol.session import Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.relay import Relay, Round, Routed
@@ -86,9 +86,10 @@ class ShardRouting:
             self._relay_commands(session, commands)
         return True
 
-    def keeps(self, session: Session) -> bool:
-        """Return whether a session must stay held, because its replies have been intercepted."""
-        return self._unrouted.keeps(session)
+    def check_invariants(self) -> None:
+        """Assert that the sessions that the routing holds are going to be released."""
+        assert self._is_check_due or not self._replica.holds.sessions(Hold.SLOT), "nothing ends the wait for a slot"
+        self._unrouted.check_invariants()
 
     def disconnected(self, session: Session) -> None:
         """End what a session that has ended was waiting for."""
@@ -151,7 +152,6 @@ class ShardRouting:
         """Start a round. The commands that admission has answered keep their places."""
         unanswered = [each for each in commands if each.spec is not ANSWERED]
         session.add_pending()
-        session.lane = NO_LANE
         answered = partial(self._answered, session, commands)
         if unanswered:
             Round(self._relay, session, unanswered, answered).send()
@@ -165,10 +165,7 @@ class ShardRouting:
             if each.spec.is_write:
                 session.is_in_doubt = type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError)
         session.remove_pending()
-        was_held = session.held
         session.deliver(replies)
-        if was_held:
-            self._connections.release(session)
 
     def _wait_anew(self, client: BlockedClient) -> Pending:
         """Relay a command that began to block while there was one shard, and whose slot has now moved."""
@@ -186,7 +183,7 @@ class ShardRouting:
             return False
         if session.authenticated and now_s - since_s < max(map(self._hold_seconds, missing)):
             self._held[session] = since_s
-            self._connections.hold(session, commands)
+            self._connections.hold(session, commands, Hold.SLOT)
             if not self._is_check_due:
                 self._is_check_due = True
                 self._replica.timers.after(HELD_CHECK_SECONDS, self._check_held)
@@ -230,12 +227,6 @@ class ShardRouting:
 
     def _release_held(self) -> None:
         """Submit the commands of the held sessions again. ``_redirect`` holds those that still have to wait."""
-        for session in [*self._held]:
-            if not self._connections.has_other_shards:
-                # Something else may have released the session since, and it may be held for another reason by now.
-                del self._held[session]
-                if session.awaited is not None or session.pending:
-                    continue
-            elif session not in self._held:
-                continue
-            self._connections.release(session)
+        if not self._connections.has_other_shards:
+            self._held.clear()
+        self._replica.holds.release_all(Hold.SLOT)

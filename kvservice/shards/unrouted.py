@@ -7,7 +7,7 @@ knows that the slot has left, so that it can name the owner.
 
 Guarantees: replies leave in the order of the commands. A command is not repeated behind a later one that it could
 affect or observe; it gets an error instead.
-Leaves to the caller: calling ``follow`` when the plan changes, and asking ``keeps`` before a session is released.
+Leaves to the caller: calling ``follow`` when the plan changes.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from kvservice.dispatch.forwarding.script_batches import clients_of
 from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, Overloaded, RedanError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.session import Routing, Session
+from kvservice.protocol.session import Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.relay import Relay
 from kvservice.state_machine.slot_check import refusal_of_slots, slot_of_command
 
-POLL_SECONDS: Final = 0.01
+POLL_SECONDS: Final = 0.002
 
 
 class _Answered:
@@ -74,11 +74,9 @@ class UnroutedCommands:
         """Intercept replies only while that can be needed, so that one shard pays nothing."""
         self._replica.runner.intercept = self._intercept if self._connections.has_other_shards or self._kept else None
 
-    def keeps(self, session: Session) -> bool:
-        """Return whether a session must stay held, because some of its replies are kept here."""
-        if session in self._kept:
-            self._replica.timers.soon(partial(self._check, session))
-        return session in self._kept
+    def check_invariants(self) -> None:
+        """Assert that only the sessions whose replies are kept here are held for that."""
+        assert self._replica.holds.sessions(Hold.REROUTING) <= self._kept.keys(), "a session is held without replies"
 
     def forget(self, session: Session) -> None:
         """Drop what is kept for a session."""
@@ -88,7 +86,9 @@ class UnroutedCommands:
     def _keep(self, session: Session) -> _Kept:
         if session not in self._kept:
             self._kept[session] = _Kept(self._replica.timers.now() + self._replica.config.leader_wait_ms / 1000)
-            session.held = True
+            self._replica.holds.hold(session, Hold.REROUTING)
+            # Not at once, because an entry may be being applied.
+            self._replica.timers.soon(partial(self._check, session))
             self.follow()
         return self._kept[session]
 
@@ -122,19 +122,20 @@ class UnroutedCommands:
             if is_partial and each.spec is not ANSWERED and each.cause is None:
                 each.start = self._keyless.start_of_all(session, each.spec, each.args)
             kept.commands.append(each)
-        # Not at once, because an entry may be being applied.
-        self._replica.timers.soon(partial(self._check, session))
         return True
 
     def _check(self, session: Session) -> None:
+        """Repeat the kept commands once the session has no others pending. One check per session is under way."""
         kept, timers = self._kept.get(session), self._replica.timers
-        if kept is None or session.pending:
+        if kept is None:
             return
-        if session.routing is Routing.RELAYED:
-            _choose(kept.commands)
-        elif timers.now() < kept.until_s and any(self._is_ahead(each.reply) for each in kept.commands):
+        is_relayed = session.routing is Routing.RELAYED
+        may_wait_for_plan = not is_relayed and timers.now() < kept.until_s
+        if session.pending or (may_wait_for_plan and any(self._is_ahead(each.reply) for each in kept.commands)):
             timers.after(POLL_SECONDS, partial(self._check, session))
             return
+        if is_relayed:
+            _choose(kept.commands)
         commands, kept.commands = kept.commands, []
         session.add_pending()
         self._repeat(session, commands, [each for each in commands if each.is_repeated])
@@ -160,11 +161,13 @@ class UnroutedCommands:
         # The compiled front does not count its batches as pending, so more replies may have come.
         if (kept := self._kept.get(session)) is None or not kept.commands:
             self.forget(session)
-            session.held = bool(session.backlog)
+            self._replica.holds.release_soon(session, Hold.REROUTING)
+        else:
+            self._replica.timers.soon(partial(self._check, session))
         session.is_in_doubt |= any(isinstance(each.cause, OutcomeUnknownError) for each in commands)
         if commands:
-            session.deliver([each.reply for each in commands])
-        self._replica.runner.settle(session)
+            specs, args = [each.spec for each in commands], [each.args for each in commands]
+            self._replica.runner.long_replies.deliver(session, specs, args, [each.reply for each in commands])
 
 
 def _choose(commands: list[_Answered]) -> None:

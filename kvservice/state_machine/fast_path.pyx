@@ -143,6 +143,7 @@ cdef class FastPath:
         free(self._inside.content)
 
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
+        assert self._db is None, "the accounting of the last run has not been published"
         self._db = db
         self._now_ms = now_ms
         self._stamp_ms = stamp_ms
@@ -234,6 +235,8 @@ cdef class FastPath:
         If the first of the others is a transaction with writes, a part of it may have run: see ``stopped_at``.
         """
         cdef int at, done
+        assert self._db is not None, "commands run outside of begin and finish"
+        assert self.stopped_at == NULL, "the rest of a transaction has not been handed to Python"
         if self.owned is not None:
             for at in range(count):
                 if not self.is_here(&commands[at]):

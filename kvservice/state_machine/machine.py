@@ -364,7 +364,10 @@ class Machine:
         else:
             self.on_defect(spec, error)
             cause = InternalError.of(spec, error)
-            if spec.is_write and mode not in (Mode.NODE, DRAFT):
+            if mode is Mode.NODE:
+                # Some node commands write, such as CONFIG SET, and EXEC with a node command inside.
+                cause = PartlyApplied(f"{cause.text}; the command may have been applied")
+            elif spec.is_write and mode is not DRAFT:
                 self.context.write_defect_ms = self.clock.stamp_ms
                 if self.tables.level >= LEVEL_4:
                     cause = PartlyApplied(f"{cause.text}; the write may be partly applied")

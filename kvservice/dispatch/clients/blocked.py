@@ -18,7 +18,8 @@ States of a client::
 A node that installs a snapshot from the leader never sees the entries that the snapshot replaces. If a client's command
 may have popped something in those, the client gets an "outcome unknown" error, unless the snapshot has its reply.
 
-When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is pushed back.
+When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is put back
+(dispatch/clients/undelivered).
 
 Guarantees: each client is answered once. Blocked clients are not polled.
 Leaves to the caller: holding the client's later commands (dispatch/node_commands), and calling ``tidy`` periodically.
@@ -31,29 +32,25 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
-from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.blocked_clients import (
     COMMAND_AT,
     DOUBT,
-    GIVE_BACK,
     LOOK,
     PREFIX,
-    RETURN_OFFER,
-    SEND_OFFER,
     UNWAIT,
     UNWAIT_NODE,
     WAITS,
 )
 from kvservice.dispatch.clients.due_keys import DueKeys
 from kvservice.dispatch.clients.needed_keys import NeededKeys
+from kvservice.dispatch.clients.undelivered import RETRY_SECONDS, UndeliveredElements
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RequestError
 from kvservice.node.acl.users import Rights
-from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
-from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.blocked_clients import (
@@ -63,12 +60,9 @@ from kvservice.state_machine.tables.blocked_clients import (
     ONCE,
     BlockedClientTable,
     Place,
-    is_null,
 )
 from replication.feature_level import LEVEL_4
 
-RETRY_SECONDS: Final = 0.05
-"""The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
 LATE_SECONDS: Final = 0.005
 """How often a follower with replies to deliver checks whether it has caught up."""
 OLD_MS: Final = 300
@@ -128,6 +122,7 @@ class BlockedClients:
         """How many snapshots this node has installed."""
         self._has_begun_pops = False
         """Whether the front may have waits in flight that are not among ``_clients``."""
+        self.undelivered = UndeliveredElements(machine.table, ids, timers, internal)
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._needed = NeededKeys(machine, internal)
         self._due_keys = DueKeys(machine, internal)
@@ -196,6 +191,8 @@ class BlockedClients:
             client.has_left = True
             self._needed.remove(session)
             self._due_keys.remove(session)
+            if client.name in self._clients:
+                self.undelivered.wait_abandoned(client.name)
             # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun.
             if client.is_in_log:
                 self._end(client.name, b"TIMEOUT")
@@ -356,7 +353,8 @@ class BlockedClients:
         if client is None:
             return
         if client.has_left or client.session.is_closed:
-            self.give_back(client.name, client.session.db, client.args, reply)
+            self.undelivered.wait_ended(name)
+            self.undelivered.put_back(client.session.db, client.args, reply, name)
         elif reply == LEFT:
             # The wait ended, or never began, without a result for the client, which is still there.
             self._send(client)
@@ -383,49 +381,6 @@ class BlockedClients:
             client.pending.resolve(refusal)
         else:
             self.on_moved(client).then(client.pending.resolve)
-
-    def has_popped(self, args: Args, reply: Reply) -> bool:
-        """Return whether a reply has elements that can be pushed back."""
-        if is_null(reply) or isinstance(reply, (ErrorReply, Status)):
-            return False
-        blocking = self._machine.table.spec_for(args).blocking
-        return blocking is not None and blocking.give_back is not None
-
-    def give_back(self, name: bytes, db: int, args: Args, reply: Reply) -> None:
-        """Push back what a command has popped for a client that has gone. A unique name makes it safe to retry."""
-        if not self.has_popped(args, reply):
-            return
-        if name.endswith(OFFERED):
-
-            def returned(is_left: bool) -> None:
-                if is_left:
-                    self.give_back(self._ids.new_name(), db, args, reply)
-
-            self._ask_once(name, 0, [RETURN_OFFER, name], returned)
-        else:
-            self._ask_once(name, db, [GIVE_BACK, encode_replies([reply]), *args], lambda _is_one: None)
-
-    def send_offer(self, name: bytes, decided: Callable[[bool], None]) -> None:
-        """Log that an offered reply is sent. ``decided`` gets False if its elements have been put back meanwhile."""
-        if name:
-            self._ask_once(name, 0, [SEND_OFFER, name], decided)
-        else:
-            decided(True)
-
-    def _ask_once(self, request_id: bytes, db: int, command: Args, then: Callable[[bool], None]) -> None:
-        """Send a command until it is answered, and pass on whether the reply is 1."""
-
-        def answered(replies: list[Reply]) -> None:
-            if isinstance(replies[0], ErrorReply):
-                self._timers.after(RETRY_SECONDS, partial(self._ask_once, request_id, db, command, then))
-            else:
-                self._timers.soon(partial(then, replies[0] == 1))
-
-        caller = self._internal.new_session(db)
-        if command[0] == GIVE_BACK:
-            # The key may be on another shard.
-            caller.routing = Routing.RELAYED
-        self._internal.ask(db, [request_ids.wrapped(self._machine.table, request_id, command)], answered, caller)
 
     def _refused(self, name: bytes) -> None:
         """Handle a wait that ``_resolve_doubt`` did not find: the command was lost, or a snapshot hides its end."""
@@ -467,6 +422,7 @@ class BlockedClients:
         """End all waits of this node, which is about to stop. Of what was served, only offers are pushed back."""
         if self._clients or self._has_begun_pops or self._table.offer_count:
             self._end_incarnation(self._ids.incarnation, NEVER_MS)
+        self.undelivered.flush()
 
     def _end_incarnation(self, incarnation: bytes, index: int) -> None:
         self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: None)

@@ -25,6 +25,7 @@ from sys import maxsize
 from typing import Final
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalSession
 from kvservice.dispatch.runner import Runner
 from kvservice.keyspace.database import Database
@@ -32,9 +33,8 @@ from kvservice.keyspace.listeners import Interest
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.protocol.reply import PushReply, Reply
-from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.reply_size import size_of
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.tracking_mode import MODE_OF_CACHING, ScriptReads, TrackingMode
 from kvservice.state_machine.tables.shards import ShardTable
@@ -46,6 +46,7 @@ EVICTED_SHARE: Final = 1000
 were deleted before it, which takes too long to do for each read."""
 OWED_BYTES_MAX: Final = 1024 * 1024
 """If more than this is queued for a client that waits for a reply, it is told to flush its whole cache instead."""
+HOLDS_FOR_REPLIES: Final = frozenset({Hold.CALLS, Hold.REPLY, Hold.REROUTING})
 AWAITED_READS: Final = ("exec", "xread")
 """The commands with tracked reads whose reply may be awaited instead of pending (dispatch/node_commands)."""
 INVALIDATIONS: Final = b"__redis__:invalidate"
@@ -56,10 +57,15 @@ class Tracking:
     """The tracking table of this node, and a listener to changes of keys."""
 
     def __init__(
-        self, runner: Runner, connected: Mapping[int, Session], call_soon: Callable[[Callable[[], None]], object]
+        self,
+        runner: Runner,
+        holds: Holds,
+        connected: Mapping[int, Session],
+        call_soon: Callable[[Callable[[], None]], object],
     ) -> None:
         self._runner = runner
         self._machine = runner.machine
+        self._holds = holds
         self._connected = connected
         """All sessions by id, for REDIRECT."""
         self._call_soon = call_soon
@@ -309,7 +315,7 @@ class Tracking:
                 continue
             # An EXEC with node commands is awaited instead of pending.
             if session.pending or (session.transaction is not None and session.awaited is not None):
-                session.held = True
+                self._holds.hold(session, Hold.CALLS)
                 self._owe(session, keys)
             else:
                 self._send_to(session, session.tracking, keys)
@@ -339,15 +345,12 @@ class Tracking:
         else:
             self._owed.setdefault(session, []).append(keys)
 
-    def answered(self, session: Session) -> None:
-        """Send the deferred invalidations of a held session that now has all its replies."""
-        if session.tracking is not None and session in self._owed:
+    def released(self, session: Session) -> None:
+        """Send the deferred invalidations of a session whose hold has ended, if it now has all its replies."""
+        if session.tracking is not None and session in self._owed and HOLDS_FOR_REPLIES.isdisjoint(session.holds):
             del self._owed_bytes[session]
             for keys in self._owed.pop(session):
                 self._send_to(session, session.tracking, keys)
-            if takes_resp(session):
-                # A closing connection checks at each delivery whether it may end. At the last one it was still held.
-                session.deliver([])
 
     def _send_to(self, session: Session, mode: TrackingMode, keys: Reply) -> None:
         receiver = session

@@ -5,6 +5,9 @@ happens when this node is not the leader of the request's term, refuses data com
 not applied. So a client's later call never runs before an earlier one that its node sends again on a new stream.
 Batches on the same stream are handled by dispatch/forwarding/received_batches.
 
+The leader may dispatch a call in several parts. It reports the call as not applied only if each part that could change
+data was given back. Otherwise the commands that ran get their replies, and the rest get NoLeader.
+
 Guarantees: every call is answered once, with a reply for each command or as not applied. A client's calls run in order.
 Long replies are sent in several responses. Nothing is sent after the stream has ended. A reply that is too long, cannot
 be encoded, or exceeds the node's buffer budget (node/client_buffers) becomes ``ReplyTooLong`` before it is encoded.
@@ -26,11 +29,13 @@ from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
-from kvservice.errors import Busy, RequestError
+from kvservice.errors import Busy, NoLeader, RequestError
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
+from kvservice.protocol.lanes import Lane
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
+from kvservice.protocol.session import RoutedCall
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
@@ -64,15 +69,28 @@ class LongAnswer:
         self.replies[:] = within(self.replies, 0, 0)
 
 
-class Backlog(deque[list[Args]]):
-    """A held session's commands, and the id of the call to which each part belongs."""
+class ReceivedCall:
+    """A forwarded call, and what has become of its commands."""
 
-    newest = 0
+    __slots__ = ("id", "parts", "returned")
+
+    def __init__(self, call_id: int) -> None:
+        self.id = call_id
+        self.parts: dict[int, RoutedCall] = {}
+        """By arrival time, the parts that the router has taken and not given back. These may have been applied."""
+        self.returned = 0
+        """How many commands at its end will not run on this node."""
+
+
+class Backlog(deque[list[Args]]):
+    """A held session's commands, and the call to which each part belongs."""
+
+    newest: ReceivedCall
     """The call that came last."""
-    taken = 0
+    taken: ReceivedCall
     """The call that is being submitted."""
-    _calls: deque[int] | None = None
-    """The call id of each part. Created on demand, because most sessions are never held."""
+    _calls: deque[ReceivedCall] | None = None
+    """The call of each part. Created on demand, because most sessions are never held."""
 
     def append(self, commands: list[Args]) -> None:
         """Queue a whole call."""
@@ -98,7 +116,7 @@ class Backlog(deque[list[Args]]):
         super().clear()
 
 
-class RemoteSession(CollectingSession[int]):
+class RemoteSession(CollectingSession[ReceivedCall]):
     """A client of another node, while it has pending calls."""
 
     kind = "remote"
@@ -112,17 +130,18 @@ class RemoteSession(CollectingSession[int]):
         """The other node's id of the caller."""
         self._stream = stream
         self.backlog: Backlog = Backlog()
+        self._received: dict[int, ReceivedCall] = {}
+        """The call to which each of the router's parts belongs, by the part's arrival time."""
 
-    @property
-    def sent_as(self) -> tuple[bytes, int] | None:  # type: ignore[override]
-        """The origin and id of the call that is being submitted, for the origin header."""
-        origin = self._stream.origin
-        return (origin, self.backlog.taken) if origin else None
+    def add_call(self, call: RoutedCall, lane: Lane, /) -> None:
+        """Count a part of the call that is being submitted, or a part that the router takes once more. Hot path."""
+        super().add_call(call, lane)
+        self._received.setdefault(call.arrived_ns, self.backlog.taken).parts.setdefault(call.arrived_ns, call)
 
-    def sent_as_of(self, position: int, /) -> tuple[bytes, int] | None:
-        """Return what the log is to say of one of the calls that wait for their replies."""
-        origin = self._stream.origin
-        return (origin, self.waiting[position][1]) if origin and position < len(self.waiting) else None
+    def sent_as_of(self, call: RoutedCall, /) -> tuple[bytes, int] | None:
+        """Return the origin and id of the forwarded call to which a part belongs."""
+        origin, received = self._stream.origin, self._received.get(call.arrived_ns)
+        return (origin, received.id) if origin and received is not None else None
 
     def run(self, call: raft_pb2.ForwardCall) -> None:
         """Run a call. Raises CallDamaged."""
@@ -141,17 +160,26 @@ class RemoteSession(CollectingSession[int]):
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)
         self._stream.replica.this_node.rights.represent(self, call.user)
-        self.waiting.append((len(commands), call.call_id))
-        self.backlog.newest = call.call_id
-        if not self.held:
-            self.backlog.taken = call.call_id
+        received = self.backlog.newest = ReceivedCall(call.call_id)
+        self.waiting.append((len(commands), received))
+        if not self.holds:
+            self.backlog.taken = received
         self._stream.connections.submit(self, [*commands], call.commands)
+        if self.backlog:
+            self.advance()
 
-    def complete(self, submission: int, replies: list[Reply]) -> None:
-        """Answer a call; hot."""
+    def complete(self, submission: ReceivedCall, replies: list[Reply]) -> None:
+        """Answer a call whose commands have all been answered or given back. Hot path."""
         if self.coming_bytes:
             self._forget_coming()
-        self._stream.answered(submission, replies)
+        for arrived_ns in submission.parts:
+            del self._received[arrived_ns]
+        if not submission.returned:
+            self._stream.answered(submission.id, replies)
+        elif any(part.may_change_data for part in submission.parts.values()):
+            self._stream.answered(submission.id, replies + [ErrorReply(NoLeader())] * submission.returned)
+        else:
+            self._stream.returned(submission.id)
         if not self.waiting:
             self._stream.forget(self)
 
@@ -170,23 +198,44 @@ class RemoteSession(CollectingSession[int]):
         self.coming_bytes = 0
         self._stream.replica.this_node.buffers.hold(self, 0)
 
-    def give_back(self) -> None:
-        """Give calls beyond the first ``pending`` ones back to the other node, and take no more."""
+    def give_back(self, call: RoutedCall) -> None:
+        """Note that a part was not applied, and take no more calls."""
+        if self.is_closed:
+            return
+        received = self._received.pop(call.arrived_ns)
+        whole = received.parts.pop(call.arrived_ns)
+        assert len(call.commands) == len(whole.commands) or not whole.may_change_data, "a write was partly applied"
+        self._return(received, len(call.commands))
         self._stream.refuse_from_now_on()
-        self.backlog.clear()
-        calls = self.waiting
-        while len(calls) > self.pending:
-            self._stream.returned(calls.pop()[1])
-        if not calls:
-            self.collected.clear()
-            self._forget_coming()
-            self._stream.forget(self)
+
+    def advance(self) -> None:
+        """Once the stream refuses calls, give back the commands that have not been dispatched."""
+        if not self._stream.is_refusing or self.is_closed:
+            return
+        while self.backlog:
+            count = len(self.backlog.popleft())
+            self._return(self.backlog.taken, count)
+        if self.awaited is not None and self.waiting:
+            # This is a query such as WAIT, which the next leader can answer as well.
+            self._return(self.waiting[0][1], 1)
+
+    def _return(self, received: ReceivedCall, count: int) -> None:
+        """Expect no replies to the last ``count`` open commands of a call, and answer it if no others are open."""
+        at = next(at for at, (_count, each) in enumerate(self.waiting) if each is received)
+        expected, replies = self.waiting[at][0] - count, [] if at else self.collected[:]
+        assert expected >= len(replies), "a command that was answered is given back"
+        received.returned += count
+        if expected > len(replies):
+            self.waiting[at] = expected, received
+        else:
+            del self.waiting[at], self.collected[: len(replies)]
+            self.complete(received, replies)
 
     def close(self, after_replies: bool = True) -> None:
         """Answer nothing more; what runs is finished."""
         self.is_closed = True
         self._forget_coming()
-        self.backlog.clear()
+        self._stream.replica.holds.forget(self)
 
 
 class ForwardedStream:
@@ -263,7 +312,7 @@ class ForwardedStream:
         self.is_refusing = True
         self._batches.refuse_rest()
         for session in list(self._sessions.values()):
-            session.give_back()
+            session.advance()
 
     def _leader_changed(self) -> None:
         if self._term and (self.replica.router.is_forwarding or self.replica.status.node.term != self._term):

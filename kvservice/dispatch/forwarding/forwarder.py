@@ -191,6 +191,7 @@ class Forwarder:
             self._look_soon()
 
     def _send(self, call_id: int, waiting: PendingCall, link: Link) -> None:
+        assert waiting.is_safe_to_retry, "a call is sent again although it may have been applied"
         waiting.link = link
         self.calls_sent += 1
         if not self._outgoing:
@@ -212,6 +213,7 @@ class Forwarder:
                 self._wait_again(waiting)
                 self._look_soon()
             else:
+                waiting.may_have_run = True
                 calls.append(waiting.message(call_id))
                 length += len(waiting.commands)
         batches = self.batches.take_outgoing()
@@ -283,8 +285,7 @@ class Forwarder:
             if waiting is None or waiting.link is not link:
                 continue  # a read that was sent again meanwhile
             if answer.not_applied:
-                self._wait_again(waiting)
-                self._calls_returned += 1
+                self._returned(waiting)
                 has_returned = True
                 continue
             try:
@@ -394,6 +395,12 @@ class Forwarder:
                 has_lost.add(call.session)
                 waiting.replace(call.lost(LeadershipLost()))
 
+    def _returned(self, waiting: PendingCall) -> None:
+        """Queue a call again, because the leader or the log has shown that it was not applied."""
+        waiting.may_have_run = False
+        self._calls_returned += 1
+        self._wait_again(waiting)
+
     def _wait_again(self, waiting: PendingCall) -> None:
         waiting.link = None
         waiting.parts = []
@@ -413,8 +420,7 @@ class Forwarder:
         void = {link for link, old in self._old_links.items() if old.is_marked and old.term < term}
         for waiting in self.waiting.values() if void else ():
             if waiting.link in void and not waiting.is_in_doubt:
-                self._wait_again(waiting)
-                self._calls_returned += 1
+                self._returned(waiting)
         self.batches.log_begins(term)
         self._look_soon()
 
@@ -470,7 +476,7 @@ class Forwarder:
         for call_id, waiting in sorted(self.waiting.items(), key=arrival):
             session = waiting.call.session
             if now_s >= session.due_s and waiting.link is None and waiting.replies is None:
-                waiting.replace(waiting.call.refused(DeadlinePassed()))
+                waiting.refuse(DeadlinePassed())
             is_first = session not in may_follow
             # An earlier call of the session is in this node's own log or in a batch, and this one stays behind it.
             if is_first and session.pending > session.forwarded_calls:
@@ -490,6 +496,7 @@ class Forwarder:
             elif not may_follow.get(session, True):
                 is_settled = False
             elif self._is_home:
+                assert waiting.is_safe_to_retry, "a call runs again although it may have been applied"
                 self._forget(call_id, waiting)
                 self.take_over_locally(waiting.call)
                 may_follow[session] = True
@@ -497,7 +504,7 @@ class Forwarder:
                 self._send(call_id, waiting, self._link)
                 may_follow[session] = True
             elif is_first and now_s >= waiting.due_s:
-                waiting.call = waiting.call.refused(NoLeader())
+                waiting.refuse(NoLeader())
                 self._answer(call_id, waiting, waiting.call.with_refusals([]))
             else:
                 may_follow[session] = False

@@ -22,7 +22,6 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
-from kvservice.protocol.session import Session
 from replication.core.messages import Entry, EntryKind
 
 
@@ -67,17 +66,16 @@ class SentCalls:
         # Batches follow all calls in an entry, and each begins and ends in database 0.
         done = placed[0].start if placed else len(payload)
         answered = self._replay_with(sent, payload[start:done]) if sent or start < done else []
-        released: list[Session] = []
         for batch, batch_start, batch_end in placed:
             if done < batch_start:
                 machine.replay(payload[done:batch_start])
             if batch.payload:
                 self._runner.write_answered(None)
-            released += self._runner.run_batch(batch)
+            self._runner.run_batch(batch)
             done = batch_end
         if done < len(payload):
             machine.replay(payload[done:])
-        self._runner.end_entry([each.batch for each in placed], released)
+        self._runner.end_entry([each.batch for each in placed])
         if answered:
             forwarder.learnt(answered)
 
@@ -118,7 +116,7 @@ class SentCalls:
             # The session's earlier calls are unanswered too. Its reads see here what they saw on the leader.
             for earlier_id, earlier in self._sent_before(waiting):
                 call = earlier.call
-                earlier.replies = _unknown(earlier) if call.has_writes or call.has_scripts else self._run(call)
+                earlier.replies = _unknown(earlier) if call.may_change_data else self._run(call)
                 answered.append((earlier_id, earlier))
             call = waiting.call
             if isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):

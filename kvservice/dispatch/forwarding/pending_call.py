@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Call
+from kvservice.errors import NotAppliedError
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
 from redan.raft.v1 import raft_pb2
@@ -63,8 +64,8 @@ class PendingCall:
     """A call and its progress."""
 
     __slots__ = (
-        "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link", "parts", "replies",
-        "since_ns",
+        "bytes", "call", "commands", "due_s", "is_in_doubt", "is_tracked", "lacks_report", "link", "may_have_run",
+        "parts", "replies", "since_ns",
     )  # fmt: skip
 
     def __init__(self, call: Call, commands: bytes, due_s: float) -> None:
@@ -76,6 +77,8 @@ class PendingCall:
         self.bytes = len(commands) + CALL_BYTES
         self.link: Link | None = None
         """The link that it was given to."""
+        self.may_have_run = False
+        """Whether it has left this node, and neither the leader nor the log has shown that it was not applied."""
         self.parts: list[Reply] = []
         """The first replies, while they are not complete."""
         self.replies: list[Reply] | None = None if commands else call.with_refusals([])
@@ -87,6 +90,16 @@ class PendingCall:
         """Whether ``replies`` have come without a report of these keys."""
         self.due_s = due_s
         """When it stops waiting for a leader."""
+
+    @property
+    def is_safe_to_retry(self) -> bool:
+        """Whether none of its remaining commands can have changed anything."""
+        return not (self.may_have_run and self.call.has_writes)
+
+    def refuse(self, error: NotAppliedError) -> None:
+        """Replace its commands by an error which says that they were not applied."""
+        assert self.is_safe_to_retry, "a call is refused although it may have been applied"
+        self.replace(self.call.refused(error))
 
     def replace(self, call: Call) -> None:
         """Keep a call with errors in place of some of its commands."""

@@ -11,7 +11,6 @@ script that cannot write is forwarded alone, because it is always safe to retry.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from kvservice.dispatch.batch import Call
@@ -33,10 +32,9 @@ class SharedSession(CollectingSession[list[Call]]):
 
     is_shared = True
 
-    def __init__(self, session_id: int, runner: Runner, timers: Timers) -> None:
+    def __init__(self, session_id: int, runner: Runner) -> None:
         super().__init__(session_id, "", "", 0.0)
         self._runner = runner
-        self._timers = timers
         self.open: list[Call] = []
         """The parts of the next call."""
         self.payload = bytearray()
@@ -62,16 +60,7 @@ class SharedSession(CollectingSession[list[Call]]):
             start += len(own)
             if has_errors and any(map(_leaves_doubt, own)):
                 session.is_in_doubt = True
-            session.remove_pending()
-            self._runner.deliver(session, part.specs, part.commands, own)
-            if session.held and not session.pending:
-                # Not at once: the replies may come from an entry that is still being applied.
-                self._timers.soon(partial(self._resume, session, _next_held(session)))
-
-    def _resume(self, session: Session, held: object) -> None:
-        # If something else has released the session meanwhile, it may now be held by a blocking command.
-        if _next_held(session) is held:
-            self._runner.settle(session)
+            self._runner.answer(part, own)
 
 
 class ScriptBatches:
@@ -101,7 +90,7 @@ class ScriptBatches:
         key = call.db, call.session.user
         shared = self._sessions.get(key)
         if shared is None:
-            shared = self._sessions[key] = SharedSession(self._ids.next_session_id(), self._runner, self._timers)
+            shared = self._sessions[key] = SharedSession(self._ids.next_session_id(), self._runner)
             shared.db, shared.user = key
         if shared.open and (shared.open[0].spec is not call.spec or len(shared.payload) >= CALL_BYTES_MAX):
             self._forward(shared)
@@ -129,10 +118,6 @@ def clients_of(session: Session) -> list[Session]:
     if not isinstance(session, SharedSession):
         return [session]
     return [part.session for _count, parts in session.waiting for part in parts]
-
-
-def _next_held(session: Session) -> object:
-    return session.backlog[0] if session.backlog else None
 
 
 def _leaves_doubt(reply: Reply) -> bool:

@@ -16,18 +16,19 @@ Leaves to the caller: evicting and refusing by the memory in use (dispatch/leade
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
 from kvservice.observability.process_memory import process_memory_bytes
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
@@ -79,16 +80,16 @@ class AdmittedWrites:
         machine: Machine,
         status: ReplicaStatus,
         timers: Timers,
-        release: Callable[[Session], None],
+        holds: Holds,
     ) -> None:
         self._config = config
         self._machine = machine
         self._status = status
         self._timers = timers
-        self._release = release
+        self._holds = holds
         self._batches: dict[Batch, _Reserved] = {}
         """Oldest first."""
-        self._waiting: dict[Session, None] = {}
+        self._waiting = holds.sessions(Hold.MEMORY)
         self.size_bytes = 0
         self.process_bytes = process_memory_bytes()
         """The memory available to this process."""
@@ -212,15 +213,11 @@ class AdmittedWrites:
             reserved.sizes.update(growth.sizes)
 
     def makes_wait(self, session: Session, spec: CommandSpec, growth: Growth) -> bool:
-        """Return whether a write must wait for room. If so, hold its session; this class releases it."""
+        """Return whether a write must wait for room. If so, its session is held until there is some."""
         if not spec.deny_oom or not (self._status.maxmemory or growth.added_bytes or growth.copies) or not self.is_full:
             return False
-        self._waiting[session] = None
+        self._holds.hold(session, Hold.MEMORY)
         return True
-
-    def forget(self, session: Session) -> None:
-        """Stop tracking a session that has been released."""
-        self._waiting.pop(session, None)
 
     def ended(self, batch: Batch) -> None:
         """Free the reservation of a batch that was applied or refused; hot."""
@@ -240,8 +237,8 @@ class AdmittedWrites:
 
     def _release_waiting(self) -> None:
         for session in [*self._waiting]:
-            if session in self._waiting and not self.is_full:
-                self._release(session)
+            if not self.is_full:
+                self._holds.release(session, Hold.MEMORY)
 
 
 def bytes_of(commands: Sequence[Args]) -> int:

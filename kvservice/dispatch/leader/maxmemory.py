@@ -31,7 +31,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from replication.feature_level import LEVEL_3
@@ -79,8 +79,6 @@ class MemoryLimit:
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
-        self._waiting: list[Session] = []
-        """The sessions that are held until the next eviction is answered."""
         self._overhead_bytes = 0
         self._over_since_s: float | None = None
         """When memory was first seen above the limit; None while it is below."""
@@ -113,7 +111,7 @@ class MemoryLimit:
     def _evicts_first(self, session: Session) -> bool:
         self._shrink()
         if self._leaving:
-            self._waiting.append(session)
+            self._replica.holds.hold(session, Hold.EVICTION)
         return bool(self._leaving)
 
     def _count_time_above(self) -> None:
@@ -197,10 +195,10 @@ class MemoryLimit:
         """Note that the victims of the oldest proposal were deleted."""
         self._replica.stats.evicted_keys += count
         self._evictor.settled(self._leaving.popleft())
-        waiting, self._waiting = self._waiting, []
-        for session in waiting:
+        holds = self._replica.holds
+        for session in holds.sessions(Hold.EVICTION):
             # The invalidations are sent first: they were scheduled when the keys were deleted.
-            self._replica.timers.soon(partial(self._replica.runner.settle, session))
+            self._replica.timers.soon(partial(holds.release, session, Hold.EVICTION))
         if count and not self._leaving:
             self._replica.timers.after(0.0, self._shrink)
 

@@ -25,7 +25,7 @@ from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.session import NO_LANE, Session
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
 from kvservice.scripting.engine import Engine, new_engine
@@ -153,7 +153,7 @@ class ScriptHost:
         session = call.session
         if not isinstance(session, CallInParts):
             # Further calls of the session must wait for all parts.
-            session.lane = NO_LANE
+            session.leave_lane()
             session = CallInParts(self._replica, call, later)
         return replace(call, session=session, specs=call.specs[:count], commands=call.commands[:count])
 

@@ -18,7 +18,7 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import RoutedCall, Session
 
 
 class CallInParts(Session):
@@ -39,15 +39,15 @@ class CallInParts(Session):
         self._unanswered = call
         self._later = later
 
-    def sent_as_of(self, _position: int, /) -> tuple[bytes, int] | None:
+    def sent_as_of(self, call: RoutedCall, /) -> tuple[bytes, int] | None:
         """Return what the log is to say of a part: the same as of the whole call."""
-        return self.caller.sent_as_of(0)
+        return self.caller.sent_as_of(call)
 
     def deliver(self, replies: list[Reply]) -> None:
         """Take the replies of a part. They are passed on later, because an entry may be half applied now."""
         self._replica.timers.after(0, partial(self._pass_on, replies))
 
-    def give_back(self) -> None:
+    def give_back(self, call: RoutedCall) -> None:
         """Learn that a part has not run and cannot run on this node."""
         self._replica.timers.after(0, self._hand_over)
 

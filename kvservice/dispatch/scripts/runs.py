@@ -123,7 +123,7 @@ class ScriptRuns:
             self._stats.rejected(spec, error.refusal)
             return ErrorReply(error.refusal)
         self._machine.on_defect(spec, error)
-        return ErrorReply(InternalError.of(spec, error))
+        return ErrorReply(InternalError.not_applied(spec, error))
 
     def _run(self, call: Call, db: int, spec: CommandSpec, args: Args, slot: int | None = None) -> Reply:
         """Run a command of a client; hot. ``slot``: with shards, that of the command around it. Raise NoRoom."""

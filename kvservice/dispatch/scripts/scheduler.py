@@ -121,6 +121,11 @@ class ScriptScheduler:
         return self._running is not None
 
     @property
+    def has_calls(self) -> bool:
+        """Whether any calls are running or waiting to run."""
+        return self._running is not None or bool(self._waiting)
+
+    @property
     def running_script(self) -> tuple[Args, int] | None:
         """The command whose Lua code is running, and for how many ms."""
         if self._runs.running is None:

@@ -17,9 +17,10 @@ from functools import partial
 from typing import Final
 
 from kvservice.commands.internal import request_ids
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
 from kvservice.keyspace.pausing import Sliced
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.speculation import Speculation
@@ -37,14 +38,14 @@ class Speculator:
         scheduler: SliceScheduler,
         is_forwarding: Callable[[], bool],
         is_refusing: Callable[[], bool],
-        release: Callable[[Session], None],
+        holds: Holds,
     ) -> None:
-        # is_refusing: whether the node refuses data commands now. release: submits a held client's commands again.
+        # is_refusing: whether the node refuses data commands now.
         self._machine = machine
         self._scheduler = scheduler
         self._is_forwarding = is_forwarding
         self._is_refusing = is_refusing
-        self._release = release
+        self._holds = holds
 
     def may_take(self, spec: CommandSpec, args: Args) -> bool:
         """Return whether a write may run speculatively, or contains a write that may."""
@@ -65,7 +66,7 @@ class Speculator:
             yield from self._candidates(inner_spec, command)
 
     def holds(self, session: Session, spec: CommandSpec, args: Args) -> bool:
-        """Start a speculation for a write; return whether the client must be held and the write submitted again."""
+        """Start a speculation for a write; if it takes long, hold the client and return True."""
         if self._is_forwarding():
             return False
         tried = [each.args for each in self._machine.speculations if each.caller == session.id]
@@ -81,7 +82,9 @@ class Speculator:
         if session.pending:
             # The client's earlier commands may change the keys. Their replies release it, and it tries again.
             slices.abandon()
+            self._holds.hold(session, Hold.CALLS)
             return True
+        self._holds.hold(session, Hold.SPECULATION)
         self._machine.follow(speculation, is_on=True)
         self._scheduler.add(self, self._later_slices(speculation, slices, session))
         return True
@@ -100,4 +103,4 @@ class Speculator:
         speculation.is_valid &= is_wanted
         machine.speculations.keep(speculation)
         self._scheduler.call_later(KEPT_SECONDS, partial(machine.speculations.drop, speculation))
-        self._release(session)
+        self._holds.release(session, Hold.SPECULATION)

@@ -11,8 +11,9 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError, RequestError
-from kvservice.grpc.status import text_of
+from kvservice.grpc.status import outcome_of, text_of
 from kvservice.state_machine.defects import InternalError
+from redan.kv.v1 import kv_pb2
 
 STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
 """The status of a RequestError by its gRPC code. All other request errors are 400."""
@@ -55,7 +56,7 @@ def failure_of(error: RedanError) -> Failure:
     """Return the JSON body of an error."""
     if isinstance(error, HttpError):
         return Failure(Error(error.code, text_of(error), error.applied))
-    is_void = isinstance(error, (RequestError, NotAppliedError)) and not isinstance(error, InternalError)
+    is_void = outcome_of(error) != kv_pb2.OUTCOME_UNKNOWN
     # A script chooses the prefix of its error, which may contain arbitrary bytes.
     code = error.resp_prefix.encode("utf-8", "replace").decode()
     return Failure(Error(code, text_of(error), "no" if is_void else "unknown"))

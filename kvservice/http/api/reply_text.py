@@ -7,9 +7,10 @@ Guarantees: the text has no control, invisible or direction-changing characters 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, cast
 
 from kvservice.protocol.encoding import format_double
+from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 
 LINES_MAX: Final = 1000
@@ -52,14 +53,14 @@ class _Printer:
                 return self._numbered(_pairs(reply), len(reply) // 2, "#", depth)
             case PairsReply():
                 return self._numbered(map(list, _pairs(reply)), len(reply) // 2, ")", depth)
-            case list():
+            case list() if type(reply) not in ENCODED_LISTS:
                 return self._numbered(reply, len(reply), "~" if isinstance(reply, SetReply) else ")", depth)
         self._lines_left -= 1
         return [self._scalar(reply)]
 
     def _scalar(self, reply: Reply) -> str:
         match reply:
-            case bytes():
+            case bytes() if type(reply) is bytes:
                 return self._string(reply, '"')
             case bool():
                 return "(true)" if reply else "(false)"
@@ -71,8 +72,9 @@ class _Printer:
                 return self._string(reply.text)
             case ErrorReply():
                 return f"(error) {self._string(reply.text)}"
-        assert reply is None or isinstance(reply, NullArray), f"a whole reply was due, not {type(reply)}"
-        return "(nil)"
+            case None | NullArray():
+                return "(nil)"
+        raise TypeError(f"{type(reply).__name__} cannot be printed")
 
     def _string(self, value: bytes, quote: str = "") -> str:
         start = self._start_of(value)
@@ -105,7 +107,10 @@ class _Printer:
                 self.is_truncated = True
                 self._lines_left -= 1
                 return [*lines, f"… ({count - number + 1:,} more)"]
-            inner = self._entry(*element, depth + 1) if isinstance(element, tuple) else self.lines(element, depth + 1)
+            if mark == "#":
+                inner = self._entry(*cast("tuple[Reply, Reply]", element), depth + 1)
+            else:
+                inner = self.lines(cast("Reply", element), depth + 1)
             lines.append(f"{number:{width}}{mark} {inner[0]}")
             lines += [" " * (width + 2) + line for line in inner[1:]]
         return lines

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from kvservice.commands.internal.txn import DIGEST_DIGITS
 from kvservice.grpc.commands import MS_MAX
 from kvservice.http.api.errors import HttpError, failure_of
+from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
 
 DEPTH_MAX: Final = 256
@@ -82,7 +83,7 @@ def reply_to_json(reply: Reply, depth: int = 0) -> object:
         text = f"The command ran, but its reply is nested more than {DEPTH_MAX} levels deep."
         raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
     match reply:
-        case bytes():
+        case bytes() if type(reply) is bytes:
             return to_json(reply)
         case int():
             return reply
@@ -98,4 +99,6 @@ def reply_to_json(reply: Reply, depth: int = 0) -> object:
             return [[reply_to_json(key, depth + 2), reply_to_json(value, depth + 2)] for key, value in reply.items()]
         case MapReply() | PairsReply():
             return reply_to_json(reply.pairs(), depth)
-    return [reply_to_json(element, depth + 1) for element in reply]
+        case list() if type(reply) not in ENCODED_LISTS:
+            return [reply_to_json(element, depth + 1) for element in reply]
+    raise TypeError(f"{type(reply).__name__} cannot be converted to JSON")

@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.pauses import Pauses
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Hold, Session
 from tests.kvservice.fake_node import START_MS, Peer
 
 
@@ -20,7 +21,8 @@ class Clockwork:
         self.timers: list[tuple[int, Callable[[], None]]] = []
         self.released: list[int] = []
         monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: self.now_ms * 1_000_000)
-        self.holds = Pauses(self._release, lambda _session, _row: True, self._call_later)
+        self.holds = Holds(self._release, lambda act: self._call_later(0, act))
+        self.pauses = Pauses(self.holds, lambda _session, _row: True, self._call_later)
 
     def _release(self, session: Session) -> None:
         self.released.append(session.id)
@@ -54,60 +56,60 @@ def held(holds: Pauses) -> set[str]:
 
 
 def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS + 100, writes_only=False)
+    clockwork.pauses.pause(START_MS + 100, writes_only=False)
     for number in (3, 1, 2):
-        clockwork.holds.add(Peer(number))
+        clockwork.holds.hold(Peer(number), Hold.PAUSE)
     clockwork.pass_ms(99)
-    assert (clockwork.holds.is_paused, clockwork.released) == (True, [])
+    assert (clockwork.pauses.is_paused, clockwork.released) == (True, [])
     clockwork.pass_ms(1)
-    assert (clockwork.holds.is_paused, clockwork.released) == (False, [3, 1, 2])
+    assert (clockwork.pauses.is_paused, clockwork.released) == (False, [3, 1, 2])
 
 
 def test_a_second_pause_lengthens_and_widens_and_never_shortens(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS + 100, writes_only=True)
-    assert held(clockwork.holds) == {"set"}
-    clockwork.holds.pause(START_MS + 50, writes_only=False)
-    assert held(clockwork.holds) == {"get", "set"}
-    clockwork.holds.pause(START_MS + 200, writes_only=True)
-    assert held(clockwork.holds) == {"get", "set"}
+    clockwork.pauses.pause(START_MS + 100, writes_only=True)
+    assert held(clockwork.pauses) == {"set"}
+    clockwork.pauses.pause(START_MS + 50, writes_only=False)
+    assert held(clockwork.pauses) == {"get", "set"}
+    clockwork.pauses.pause(START_MS + 200, writes_only=True)
+    assert held(clockwork.pauses) == {"get", "set"}
     clockwork.pass_ms(199)
-    assert clockwork.holds.is_paused
+    assert clockwork.pauses.is_paused
     clockwork.pass_ms(1)
-    assert not clockwork.holds.is_paused
+    assert not clockwork.pauses.is_paused
 
 
 def test_after_a_pause_a_new_one_starts_afresh(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS + 100, writes_only=False)
-    clockwork.holds.unpause()
-    clockwork.holds.pause(START_MS + 10, writes_only=True)
-    assert held(clockwork.holds) == {"set"}
+    clockwork.pauses.pause(START_MS + 100, writes_only=False)
+    clockwork.pauses.unpause()
+    clockwork.pauses.pause(START_MS + 10, writes_only=True)
+    assert held(clockwork.pauses) == {"set"}
     clockwork.pass_ms(10)
-    assert not clockwork.holds.is_paused
+    assert not clockwork.pauses.is_paused
 
 
 def test_the_timer_of_a_pause_that_ended_early_ends_no_later_one(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS + 100, writes_only=True)
-    clockwork.holds.unpause()
+    clockwork.pauses.pause(START_MS + 100, writes_only=True)
+    clockwork.pauses.unpause()
     clockwork.pass_ms(60)
-    clockwork.holds.pause(START_MS + 160, writes_only=True)
+    clockwork.pauses.pause(START_MS + 160, writes_only=True)
     clockwork.pass_ms(99)
-    assert clockwork.holds.is_paused
+    assert clockwork.pauses.is_paused
     clockwork.pass_ms(1)
-    assert not clockwork.holds.is_paused
+    assert not clockwork.pauses.is_paused
 
 
 def test_a_pause_that_is_over_already_ends_at_the_next_turn(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS - 5, writes_only=True)
+    clockwork.pauses.pause(START_MS - 5, writes_only=True)
     clockwork.pass_ms(0)
-    assert not clockwork.holds.is_paused
+    assert not clockwork.pauses.is_paused
 
 
 def test_a_session_is_released_once(clockwork: Clockwork) -> None:
-    clockwork.holds.pause(START_MS + 100, writes_only=True)
+    clockwork.pauses.pause(START_MS + 100, writes_only=True)
     peer = Peer(7)
-    clockwork.holds.add(peer)
-    clockwork.holds.add(peer)
-    clockwork.holds.unpause()
-    clockwork.holds.unpause()
+    clockwork.holds.hold(peer, Hold.PAUSE)
+    clockwork.holds.hold(peer, Hold.PAUSE)
+    clockwork.pauses.unpause()
+    clockwork.pauses.unpause()
     clockwork.pass_ms(200)
     assert clockwork.released == [7]

@@ -132,12 +132,13 @@ def test_a_server_command_waits_for_what_its_caller_asked_before() -> None:
     bench.send(peer, "SET k 1", "CLIENT SETNAME me", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
     bench.turn()
     assert peer.taken() == []
-    assert peer.held
+    assert peer.holds
     assert peer.name == b""
     bench.send(peer, "ECHO later")
     bench.commit()
+    bench.turn()
     assert texts(peer.taken()) == ["OK", "OK", b"1", "OK", None, b"me", b"later"]
-    assert (peer.held, peer.db) == (False, 1)
+    assert (peer.holds, peer.db) == ((), 1)
 
 
 def test_what_arrives_while_a_caller_is_held_keeps_its_place() -> None:
@@ -315,6 +316,6 @@ def test_writes_proposed_before_a_pause_are_answered_and_later_ones_wait(wall_cl
     bench.send(peer, "INCR k")
     bench.commit()
     assert peer.taken() == [OK]
-    assert peer.held
+    assert peer.holds
     bench.replica.pauses.unpause()
     assert bench.run(peer, "ECHO end") == [2, b"end"]

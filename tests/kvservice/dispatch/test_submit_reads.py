@@ -303,7 +303,7 @@ def test_random_conversations_over_rounds_and_entries_are_answered_in_order() ->
             bench.fire_timers()
         for conversation in conversations:
             assert texts(conversation.peer.replies) == conversation.expected, seed
-            assert (conversation.peer.pending, conversation.peer.held) == (0, False)
+            assert (conversation.peer.pending, conversation.peer.holds) == (0, ())
 
 
 def stale_leader() -> Bench:

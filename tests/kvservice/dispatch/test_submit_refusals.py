@@ -152,7 +152,10 @@ def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pyt
 
     bench.replica.this_node.save = broken
     peer: Peer = bench.peer()
-    assert texts(bench.run(peer, "SAVE", "ECHO on")) == ["ERR internal error in 'save': ZeroDivisionError", b"on"]
+    assert texts(bench.run(peer, "SAVE", "ECHO on")) == [
+        "UNKNOWN internal error in 'save': ZeroDivisionError; the command may have been applied",
+        b"on",
+    ]
     assert seen == ["save: oops"]
 
 

@@ -90,7 +90,7 @@ def run_story(node, seed):
     for client in clients[::2]:
         node.ask(client, "HELLO 3")
     for _ in range(150):
-        idle = [client for client in clients if not client.connection.held]
+        idle = [client for client in clients if not client.connection.holds]
         senders = rng.sample(idle, min(len(idle), rng.randint(1, 3)))
         for client in senders:
             # A move that is refused uses up the name of a wait only in the front, and the logs would differ in that.

@@ -7,7 +7,7 @@ import pytest
 
 from kvservice.dispatch import replies_for_peers
 from kvservice.dispatch.clients import pubsub, tracking
-from kvservice.dispatch.forwarding.forwarded import ForwardedStream, RemoteSession
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream, ReceivedCall, RemoteSession
 from kvservice.errors import RequestError
 from kvservice.gateway import connection as connection_module
 from kvservice.gateway import unsent as unsent_module
@@ -137,11 +137,10 @@ def test_a_client_that_is_owed_too_many_invalidations_is_told_to_forget_all(monk
     bench = Bench()
     connection, wire = connected(bench, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
     wire.sent = b""
-    connection.pending += 1  # as while its command waits for a leader
+    connection.add_pending()  # as while its command waits for a leader
     for number in range(100):
         bench.run(bench.peer(), f"SET key:{number} v")
-    connection.pending -= 1
-    bench.replica.runner.settle(connection)
+    connection.remove_pending()
     bench.turn()
     assert wire.sent == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
@@ -164,7 +163,7 @@ def forwarded_call(count):
     bench = small_bench()
     stream = ForwardedStream(bench.replica, "n2", lambda: None)
     session = RemoteSession(stream, 1)
-    session.waiting.append((count, 7))
+    session.waiting.append((count, ReceivedCall(7)))
     return bench.replica.this_node.buffers, stream, session
 
 

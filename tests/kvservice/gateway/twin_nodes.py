@@ -58,8 +58,13 @@ class PythonClient(asyncio.Transport):
             self._is_closed = True
             self._node.bench.soon.append(lambda: self.connection.connection_lost(None))
 
+    abort = close
+
     def pause_reading(self):
-        pass
+        self.is_reading = False
+
+    def resume_reading(self):
+        self.is_reading = True
 
     def is_closing(self):
         return self._is_closed
@@ -108,7 +113,7 @@ class SteppedNode:
         bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
         self._loop = SimpleNamespace(
             call_soon=bench.soon.append,
-            call_later=lambda *_arguments: None,
+            call_later=lambda seconds, act, *arguments: bench.timers.append((seconds, lambda: act(*arguments))),
             call_exception_handler=self._fail,
             add_reader=lambda *_arguments: None,
             time=lambda: 0.0,
@@ -134,6 +139,9 @@ class SteppedNode:
             self.gate.flush()
         while self.bench.soon:
             self.bench.soon.popleft()()
+        self.bench.connections.check_invariants()
+        if self.gate is not None:
+            self.gate.check_invariants()
 
     def settle(self):
         """Commit entries and end rounds until there are no more."""

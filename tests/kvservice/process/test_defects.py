@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvservice.observability.logs import configure
-from kvservice.process.defects import is_of_core, watch_loop
+from kvservice.process.defects import CORE, passed_through, watch_loop
 from replication.core.messages import Heartbeat
 from tests.harness.local_server import LocalServer
 from tests.harness.lone_raft import node
@@ -41,7 +41,7 @@ async def test_a_defect_in_a_callback_is_logged_and_one_of_the_core_ends_the_nod
 ) -> None:
     loop = asyncio.get_running_loop()
     broken: list[bool] = []
-    watch_loop(loop, lambda: broken.append(True))
+    watch_loop(loop, lambda: broken.append(True), lambda: None)
     loop.call_soon(defect)
     await asyncio.sleep(0)
     assert broken == [True] * is_broken
@@ -51,7 +51,7 @@ async def test_a_defect_in_a_callback_is_logged_and_one_of_the_core_ends_the_nod
 
 async def test_a_connection_that_times_out_is_no_defect(logged: StringIO) -> None:
     loop = asyncio.get_running_loop()
-    watch_loop(loop, lambda: None)
+    watch_loop(loop, lambda: None, lambda: None)
     message = "Fatal error on transport"
     loop.call_exception_handler({"message": message, "exception": TimeoutError(110, "timed out"), "transport": None})
     assert "defect_found" not in logged.getvalue()
@@ -61,7 +61,7 @@ async def test_a_connection_that_times_out_is_no_defect(logged: StringIO) -> Non
 async def test_a_defect_of_the_core_in_a_task_that_was_dropped_ends_nothing(logged: StringIO) -> None:
     broken: list[bool] = []
     loop = asyncio.get_running_loop()
-    watch_loop(loop, lambda: broken.append(True))
+    watch_loop(loop, lambda: broken.append(True), lambda: None)
 
     async def fail() -> None:
         two_leaders_in_one_term()
@@ -125,4 +125,4 @@ def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
 
     with pytest.raises(MemoryError) as raised:
         run_the_loop()
-    assert is_of_core(raised.value)
+    assert passed_through(CORE, raised.value)

@@ -275,3 +275,42 @@ def test_a_wait_for_entries_is_the_same_after_its_node_was_taken_to_be_gone(clie
     machine.end_entry()
     clients.settle()
     assert clients.peers["a"].taken() == [[b"s", [[b"1-1", [b"f", b"1"]]]]]
+
+
+def block_workers(bench, command):
+    workers = [bench.peer() for _ in range(4)]
+    for worker in workers:
+        assert bench.run(worker, command) == []
+    return workers
+
+
+def disconnect(bench, workers):
+    for worker in workers:
+        worker.close()
+        bench.connections.disconnected(worker)
+
+
+@pytest.mark.parametrize("pushes", [["RPUSH q 0 1 2 3 4 5 6 7"], ["RPUSH q 0 1", "RPUSH q 2", "RPUSH q 3 4 5 6 7"]])
+@pytest.mark.parametrize("command", ["BLPOP q 0", "BLMPOP 0 1 q LEFT COUNT 2", "BLMOVE q taken LEFT RIGHT 0"])
+def test_elements_popped_for_disconnected_clients_return_in_their_original_order(command, pushes):
+    bench = Bench()
+    workers = block_workers(bench, command)
+    for push in pushes:
+        bench.send(bench.peer(), push)
+        bench.replica.router.flush()
+    disconnect(bench, workers)
+    while bench.node.queued:
+        bench.commit(1)
+        bench.turn()
+    assert bench.run(bench.peer(), "LRANGE q 0 -1") == [[b"%d" % number for number in range(8)]]
+
+
+def test_putting_back_is_not_retried_if_the_key_has_another_type():
+    bench = Bench()
+    workers = block_workers(bench, "BLPOP q 0")
+    bench.send(bench.peer(), "RPUSH q job", "SET q text")
+    disconnect(bench, workers)
+    for _ in range(5):
+        bench.run(bench.peer(), "PING")
+        bench.fire_timers()
+    assert sum(payload.count(b"REDAN.GIVE.BACK") for payload in bench.payloads()) == 1

@@ -234,6 +234,7 @@ class FakeCluster:
         """End the turns of all event loops."""
         for bench in self.benches.values():
             bench.turn()
+            bench.connections.check_invariants()
 
     def pass_time(self, seconds: float = 0.0) -> None:
         """Let timers that are due after ``seconds`` fire on every node."""

@@ -139,7 +139,7 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool, sends_batches:
         told_unknown, told_refused = caller.check(bytes(final))
         unknown += told_unknown
         refused += told_refused
-        assert (caller.peer.pending, caller.peer.forwarded_calls, caller.peer.held) == (0, 0, False)
+        assert (caller.peer.pending, caller.peer.forwarded_calls, caller.peer.holds) == (0, 0, ())
     for bench in cluster.benches.values():
         assert bench.replica.forwarder.calls_pending == 0
         assert bench.replica.forwarder.bytes_pending == 0

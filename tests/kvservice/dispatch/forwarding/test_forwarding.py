@@ -178,7 +178,7 @@ def test_server_commands_are_answered_by_the_node_that_is_asked_behind_what_is_p
     peer = n2.peer()
     n2.send(peer, "SET k 1", "CLIENT SETNAME me", "CLIENT GETNAME", "GET k", "SELECT 3", "GET k")
     assert peer.taken() == []
-    assert peer.held
+    assert peer.holds
     cluster.settle()
     assert texts(peer.taken()) == ["OK", "OK", b"me", b"1", "OK", None]
     assert peer.name == b"me"
@@ -197,7 +197,7 @@ def test_a_pause_of_the_leader_holds_its_own_clients_only() -> None:
     n2.send(remote, "CLIENT PAUSE 100000", "SET b 2")
     cluster.settle()
     assert remote.taken() == [OK]
-    assert remote.held
+    assert remote.holds
 
 
 def test_a_node_that_drains_sends_nothing_on() -> None:

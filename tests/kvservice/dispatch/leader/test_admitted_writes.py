@@ -183,7 +183,7 @@ def test_a_defect_in_admission_is_answered(has_waited):
     bench.replica.make_room = lambda _commands, _bytes: 1 / 0
     lines = "SET a 1", "GET a"
     replies = waiting_for_a_leader(bench, *lines) if has_waited else texts(bench.run(bench.peer(), *lines))
-    assert replies == ["ERR internal error in 'set': ZeroDivisionError", None]
+    assert replies == ["ERR internal error in 'set': ZeroDivisionError; the command was not applied", None]
     assert defects == ["set"]
 
 

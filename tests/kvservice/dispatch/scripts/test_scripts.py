@@ -488,7 +488,7 @@ def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkey
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
     run_one_entry(bench)
-    assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError", 2]
+    assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError; the command was not applied", 2]
 
 
 def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:

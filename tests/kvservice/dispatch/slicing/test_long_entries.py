@@ -9,6 +9,7 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply import OK, PONG, Pending
+from kvservice.protocol.session import Hold
 from replication.core.messages import Entry, EntryKind
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_SERVER, Oracle
@@ -211,14 +212,13 @@ def test_a_client_that_waited_is_served_however_much_it_takes(bench: Bench) -> N
     assert len(waiter.taken()[0][1]) == SIZE
 
 
-def test_a_caller_that_went_on_at_another_leader_is_not_let_go_again_when_the_entry_ends(bench: Bench) -> None:
+def test_the_end_of_an_entry_does_not_release_a_client_that_has_blocked_meanwhile(bench: Bench) -> None:
     peer = bench.peer()
     bench.node.reads_at_once = False
     begun(bench, f"DEL {NAMES}")
     bench.send(peer, "BLPOP queue 0", "PING")
     bench.lead("n2", 2)
-    # As it is when the last of its earlier commands is answered.
-    bench.connections.release(peer)
+    bench.replica.holds.release(peer, Hold.PAUSE)
     while bench.machine.is_paused:
         next_slices(bench)
-    assert (peer.held, [*peer.backlog]) == (True, [[[b"PING"]]])
+    assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])

@@ -62,7 +62,7 @@ def test_others_are_served_meanwhile(bench: Bench, at_once: bool, lines: list[st
     assert one.taken() == []
     assert finish(bench) > 10
     assert one.taken() == [*expected, 0]
-    assert (one.pending, one.held) == (0, False)
+    assert (one.pending, one.holds) == (0, ())
     assert bench.run(one, "SET key 1") == [OK]
 
 
@@ -137,3 +137,14 @@ def test_many_consumers_or_groups_are_described_as_they_were(bench, at_once, cre
     assert finish(bench) > 5
     [reply] = one.taken()
     assert without_times(reply) == without_times(expected)
+
+
+def test_long_replies_around_a_command_that_pauses_its_entry_are_built_and_delivered(bench: Bench) -> None:
+    bench.replica.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
+    one = bench.peer()
+    bench.send(one, "INCR n", ALL, "LREM list 0 missing", "MULTI", *["INCR n"] * 5000, "EXEC", ALL)
+    move(bench)
+    assert bench.machine.is_paused
+    finish(bench)
+    replies = one.taken()
+    assert (len(replies), replies[:3], replies[-1]) == (5006, [1, TEXTS, 0], TEXTS)

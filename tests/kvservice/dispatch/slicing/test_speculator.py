@@ -40,7 +40,7 @@ def at_once(bench: Bench, *lines: str) -> list[object]:
 
 def run_ahead(bench: Bench, peer: Peer) -> None:
     """Let the slices of a caller pass, until its command is proposed."""
-    while peer.held:
+    while peer.holds:
         next_slices(bench)
 
 
@@ -191,7 +191,7 @@ def test_a_node_that_leads_no_more_sends_the_command_on(bench: Bench) -> None:
     bench.send(peer, UNION)
     bench.lead("n2", 2)
     next_slices(bench)
-    assert (peer.held, bench.replica.forwarder.calls_pending, bench.node.log) == (False, 1, [])
+    assert (peer.holds, bench.replica.forwarder.calls_pending, bench.node.log) == ((), 1, [])
 
 
 def test_a_follower_sends_such_a_command_as_the_first_of_a_call(bench: Bench) -> None:

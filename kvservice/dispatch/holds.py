@@ -1,0 +1,92 @@
+"""Holds and releases sessions. Nothing else changes ``Session.holds``.
+
+A session can be held for several reasons at once, and its backlog runs when the last one has ended. Whoever adds a
+reason ends it, and cannot end another. ``Hold.CALLS`` is the exception: it ends by itself once the session has no
+pending call, so the code that answers a call need not know about holds.
+
+Guarantees: ``Hold.CALLS`` ends in a callback of its own, so a backlog never runs in the middle of a log entry or a
+ReadIndex round. Sessions that wait for the same reason are released in the order in which they were held.
+Leaves to the caller: calling ``forget`` for a session that has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, KeysView
+
+from kvservice.protocol.session import Hold, Session
+
+
+class Holds:
+    """The held sessions of one node."""
+
+    def __init__(self, on_released: Callable[[Session], None], soon: Callable[[Callable[[], None]], object]) -> None:
+        # on_released: is called whenever a reason has ended, even if the session has others left.
+        self._on_released = on_released
+        self._soon = soon
+        self._sessions: dict[Hold, dict[Session, None]] = {reason: {} for reason in Hold}
+        self._answered: list[Session] = []
+        """The held sessions whose last pending call has ended in this turn of the event loop."""
+
+    def sessions(self, reason: Hold) -> KeysView[Session]:
+        """Return a live view of the sessions that are held for a reason, oldest first."""
+        return self._sessions[reason].keys()
+
+    def hold(self, session: Session, reason: Hold) -> None:
+        """Keep a session's further commands in its backlog until ``reason`` has ended."""
+        if reason in session.holds or session.is_closed:
+            return
+        session.holds += (reason,)
+        self._sessions[reason][session] = None
+        if reason is Hold.CALLS:
+            session.on_calls_answered = self._calls_answered
+            if not session.pending:
+                self._calls_answered(session)
+
+    def release(self, session: Session, reason: Hold) -> None:
+        """End a reason, if the session has it. The backlog may run before this returns."""
+        if reason in session.holds:
+            self._remove(session, reason)
+            self._on_released(session)
+
+    def release_soon(self, session: Session, reason: Hold) -> None:
+        """Like ``release``, for a caller that may be applying an entry. The backlog also waits for pending calls."""
+        if reason in session.holds:
+            self._remove(session, reason)
+            self.hold(session, Hold.CALLS)
+
+    def release_all(self, reason: Hold) -> None:
+        """End a reason for all sessions. Their next commands may hold them again."""
+        for session in [*self._sessions[reason]]:
+            self.release(session, reason)
+
+    def forget(self, session: Session) -> None:
+        """Drop the holds and the backlog of a session that has ended."""
+        session.backlog.clear()
+        for reason in session.holds:
+            self._remove(session, reason)
+
+    def _remove(self, session: Session, reason: Hold) -> None:
+        at = session.holds.index(reason)
+        session.holds = session.holds[:at] + session.holds[at + 1 :]
+        del self._sessions[reason][session]
+        if reason is Hold.CALLS:
+            session.on_calls_answered = None
+
+    def _calls_answered(self, session: Session) -> None:
+        if not self._answered:
+            self._soon(self._release_answered)
+        self._answered.append(session)
+
+    def _release_answered(self) -> None:
+        answered, self._answered = self._answered, []
+        for session in answered:
+            # A call that ended only to be retried is pending again.
+            if not session.pending:
+                self.release(session, Hold.CALLS)
+
+    def check_invariants(self) -> None:
+        """Assert that no session waits for calls or for a reply that it does not have."""
+        for session in self._sessions[Hold.CALLS]:
+            assert session.pending or session in self._answered, "a session is held for calls that are answered"
+        for session in self._sessions[Hold.REPLY]:
+            assert session.awaited is not None, "a session is held for a reply that nothing will give"

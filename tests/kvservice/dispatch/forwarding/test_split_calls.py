@@ -1,0 +1,106 @@
+"""A forwarded call is reported as not applied only if none of its writes was, however the leader has divided it."""
+
+import random
+
+import pytest
+
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream
+from kvservice.errors import NotAppliedError, OutcomeUnknownError
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import ErrorReply
+from kvservice.protocol.reply_codec import decode_replies
+from redan.raft.v1 import raft_pb2
+from replication.errors import NotApplied, OutcomeUnknown
+from tests.kvservice.fake_node import Bench
+
+SCRIPT = "EVAL return(redis.call('INCR',KEYS[1])) 1 {}"
+REFUSED_SCRIPT = "EVAL {}"
+COMMANDS = [SCRIPT, SCRIPT.replace("EVAL", "eval"), REFUSED_SCRIPT, "INCR {}", "GET {}", "GET"]
+
+
+class Leader:
+    """A leader that gets the calls of one client of a follower. Each command has a key of its own."""
+
+    def __init__(self):
+        self.bench = Bench()
+        self.bench.node.reads_at_once = False
+        self.stream = ForwardedStream(self.bench.replica, "n2", lambda: None)
+        self.calls = []
+
+    def receive(self, *commands):
+        number = len(self.calls)
+        self.calls.append(commands)
+        encoded = encode_commands([text.format(f"{number}.{at}").encode().split() for at, text in enumerate(commands)])
+        call = raft_pb2.ForwardCall(call_id=number, session_id=1, commands=encoded)
+        self.stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2"))
+
+    def step_down(self):
+        self.bench.lead("n3", 2)
+        self.bench.refuse_reads()
+        self.bench.turn()
+
+    def check_answers(self):
+        self.bench.turn()
+        answers = [answer for response in iter(self.stream.next_response, None) for answer in response.replies]
+        assert sorted(answer.call_id for answer in answers) == [*range(len(self.calls))]
+        for answer in answers:
+            commands = self.calls[answer.call_id]
+            refusals = [ErrorReply(NotAppliedError())] * len(commands)
+            replies = refusals if answer.not_applied else decode_replies(answer.replies)
+            for at, (command, reply) in enumerate(zip(commands, replies, strict=True)):
+                is_applied = self.bench.machine.databases[0].get(b"%d.%d" % (answer.call_id, at)) is not None
+                if not isinstance(reply, ErrorReply):
+                    assert (reply, is_applied) == ((1, True) if "INCR" in command else (None, False))
+                elif not isinstance(reply.cause, OutcomeUnknownError):
+                    assert not is_applied, self.calls
+                    assert isinstance(reply.cause, NotAppliedError) or command in (REFUSED_SCRIPT, "GET"), self.calls
+
+
+def test_a_call_with_an_applied_script_before_a_refused_one_is_not_given_back():
+    leader = Leader()
+    leader.receive(SCRIPT)
+    leader.receive(SCRIPT, REFUSED_SCRIPT, SCRIPT)
+    leader.bench.turn()
+    leader.bench.commit()
+    leader.step_down()
+    leader.check_answers()
+
+
+@pytest.mark.parametrize("commands", [COMMANDS[:3], COMMANDS[3:], COMMANDS], ids=["scripts", "plain", "mixed"])
+def test_answers_match_what_was_applied_wherever_the_leadership_ends(commands):
+    for seed in range(60):
+        rng, leader = random.Random(seed), Leader()
+        bench = leader.bench
+        for _ in range(rng.randint(1, 5)):
+            leader.receive(*rng.choices(commands, k=rng.randint(1, 3)))
+            for step in rng.choices([bench.turn, bench.replica.router.flush, bench.commit, bench.end_round], k=2):
+                step()
+        leader.step_down()
+        bench.commit(rng.randint(0, len(bench.node.queued)))
+        for entry, _batch in [*bench.node.queued][: rng.randint(0, 3)]:
+            bench.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
+            bench.replica.runner.apply(entry, None)
+        bench.refuse(NotApplied(1, 1))
+        leader.check_answers()
+
+
+def test_a_write_is_not_given_back_in_place_of_an_earlier_read():
+    leader = Leader()
+    for command in ("INCR {}", "GET {}", "INCR {}"):
+        leader.receive(command)
+        leader.bench.replica.router.flush()
+    leader.step_down()
+    leader.bench.commit(1)
+    for entry, _batch in [*leader.bench.node.queued]:
+        leader.bench.refuse(OutcomeUnknown(entry.index, 1, "timed out"), 1)
+        leader.bench.replica.runner.apply(entry, None)
+    leader.check_answers()
+
+
+def test_a_bug_on_the_leader_answers_the_outstanding_calls_as_unknown(monkeypatch):
+    leader = Leader()
+    leader.receive("INCR {}")
+    monkeypatch.setattr(leader.bench.replica, "dispatch", lambda *_arguments: 1 / 0)
+    leader.receive("INCR {}", "GET {}")
+    replies = [decode_replies(answer.replies) for answer in leader.stream.next_response().replies]
+    assert [[reply.cause.resp_prefix for reply in each] for each in replies] == [["UNKNOWN"], ["UNKNOWN"] * 2]

@@ -1,0 +1,60 @@
+"""A connection closes, or resumes reading, as soon as the last thing that it was waiting for has ended."""
+
+from itertools import permutations
+
+import pytest
+
+from kvservice.gateway.connection import BACKLOG_MAX
+from kvservice.gateway.gate import is_built
+from kvservice.protocol.session import Hold
+from tests.kvservice.gateway.twin_nodes import SteppedNode
+
+
+@pytest.fixture(params=[False, True] if is_built() else [False], ids=lambda has_front: f"front={has_front}")
+def node(request):
+    node = SteppedNode(has_front=request.param)
+    yield node
+    node.close()
+
+
+def test_a_held_connection_closes_after_its_last_reply(node):
+    client = node.connect()
+    client.send([[b"EVAL", b"return 1", b"0"]])
+    client.send([[b"GET", b"key"]])
+    client.connection.close(after_replies=True)
+    node.settle()
+    assert (client.taken(), client.connection.is_closed) == (b":1\r\n", True)
+
+
+def test_a_connection_closes_when_the_last_of_any_two_holds_has_ended(node):
+    holds = node.bench.replica.holds
+    for first, second in permutations(Hold, 2):
+        connection = node.connect().connection
+        holds.hold(connection, first)
+        holds.hold(connection, second)
+        connection.close(after_replies=True)
+        holds.release(connection, first)
+        assert not connection.is_closed
+        holds.release(connection, second)
+        assert connection.is_closed
+
+
+def test_a_connection_whose_reply_never_comes_is_closed_at_a_deadline(node):
+    client = node.connect()
+    assert node.ask(client, "BLPOP queue 0") == b""
+    client.connection.close(after_replies=True)
+    assert not client.connection.is_closed
+    node.bench.fire_timers()
+    assert client.connection.is_closed
+
+
+def test_reading_resumes_when_the_backlog_has_been_submitted():
+    node = SteppedNode(has_front=False)
+    client = node.connect()
+    client.send([[b"EVAL", b"return 1", b"0"]])
+    for _ in range(BACKLOG_MAX + 1):
+        client.send([[b"BLPOP", b"queue", b"0"]])
+    assert not client.is_reading
+    node.settle()
+    # Otherwise the node would not notice that the blocked client disconnects.
+    assert client.is_reading
