@@ -24,10 +24,10 @@ from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection, Hash, Set, SortedSet
+from kvservice.structures import Hash, Members, Set, SortedSet
 from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
-Walked = TypeVar("Walked", bound=Collection)
+Walked = TypeVar("Walked", bound=Members)
 Placed = TypeVar("Placed", Set, SortedSet)
 
 _NAMES_ONLY: Final[dict[type, bytes]] = {Hash: b"NOVALUES", SortedSet: b"NOSCORES"}
