@@ -6,11 +6,14 @@ Leaves to the caller: using this only after ``Context.expect`` has found the com
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.keyspace.pausing import PIECE, paced, pause
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import measured
+
+MEASURED: Final = 4 * PIECE
+"""Elements that are measured between two pauses. That is much faster than building them."""
 
 
 class Measure(NamedTuple):
@@ -39,8 +42,8 @@ def measure(reply: Reply, seen: set[int] | None = None) -> Measure:
     size_bytes = elements = 0
     for array in paced(_arrays_in(reply)):
         elements += len(array)
-        for first in paced(range(0, len(array), PIECE)):
-            size_bytes += measured(array[first : first + PIECE], seen)
+        for first in paced(range(0, len(array), MEASURED)):
+            size_bytes += measured(array[first : first + MEASURED], seen)
     return Measure(size_bytes, elements)
 
 

@@ -68,7 +68,8 @@ def test_four_times_the_elements_take_four_times_the_work(shape: str, monkeypatc
     monkeypatch.setattr(debug_digest, "PIECE", PAGE)
     # A sort counts as one step, unless its input passes through Python.
     monkeypatch.setattr(builtins, "sorted", lambda items, sort=sorted, **how: sort((each for each in items), **how))
-    small, large = value_of(shape, 100), value_of(shape, 400)
+    # With these sizes, both lists drop all but their last element while they are read.
+    small, large = (value_of(shape, rounds * PAGE * paging.LIST_PAGES + 1) for rounds in (2, 8))
     assert [*chain.from_iterable(snapshot(large))] == large.items()
     for name, read in READERS.items():
         assert steps_of(lambda read=read: read(large)) < 5 * steps_of(lambda read=read: read(small)), name
