@@ -111,7 +111,7 @@ class SnapshotWriter:
         self._disk = disk
         self._on_finished = on_finished
         self._on_failed = on_failed
-        self._queue: SimpleQueue[bytes | _Finish | None] = SimpleQueue()
+        self._queue: SimpleQueue[bytes | _Finish | Exception | None] = SimpleQueue()
         # Each of the two counters has one writing thread; their difference is what waits.
         self._put_bytes = 0
         self._done_bytes = 0
@@ -144,6 +144,11 @@ class SnapshotWriter:
         assert not self._ended, "a snapshot ends once"
         self._ended = True
         self._queue.put(_Finish(item_count, digest))
+
+    def fail(self, error: Exception) -> None:
+        """End the snapshot through on_failed, because its chunks cannot be produced."""
+        self._ended = True
+        self._queue.put(error)
 
     def abort(self) -> None:
         """Give the snapshot up and remove what was written. A snapshot that is finished already stays."""
@@ -200,6 +205,8 @@ class SnapshotWriter:
         compress = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress
         chunks = 0
         while (item := self._queue.get()) is not None and not self._aborted:
+            if isinstance(item, Exception):
+                raise item
             if isinstance(item, _Finish):
                 stored = FOOTER.pack(chunks, item.item_count) + item.digest
                 chunk_header, crc = encode_chunk(KIND_FOOTER, len(stored), stored, crc)

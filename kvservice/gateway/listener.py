@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.defects import SessionFailedError
 from kvservice.gateway import gate
 from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection
@@ -246,13 +247,19 @@ class Listener:
     def _serve(self, kind: type[Connection], connected: socket.socket) -> None:
         """Hand a client to the compiled front, or refuse it if the client limit is reached."""
         assert self._gate is not None
-        protocol = self._accept(kind)
-        if isinstance(protocol, Connection):
-            self._gate.connect(connected, protocol)
-        else:
+        try:
+            protocol = self._accept(kind)
+            if isinstance(protocol, Connection):
+                self._gate.connect(connected, protocol)
+                return
+        except Exception as error:
+            # The front may have the descriptor already. It then notices the shutdown, and closes the socket itself.
             with suppress(OSError):
-                connected.send(TOO_MANY)
-            linger(self._loop, connected)
+                connected.shutdown(socket.SHUT_RDWR)
+            raise SessionFailedError from error
+        with suppress(OSError):
+            connected.send(TOO_MANY)
+        linger(self._loop, connected)
 
     async def _secure(self, kind: type[Connection], connected: socket.socket) -> None:
         tls = self._connections.this_node.client_tls

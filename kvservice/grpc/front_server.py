@@ -147,7 +147,12 @@ class FrontServer:
                 return
             connected.setblocking(False)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._serve(connected, address)
+            try:
+                self._serve(connected, address)
+            except Exception:
+                with suppress(OSError):
+                    connected.shutdown(socket.SHUT_RDWR)
+                raise
 
     def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
         if self.front.connections >= self._connections_max:

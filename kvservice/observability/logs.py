@@ -248,8 +248,8 @@ class Event(StrEnum):
     SCRIPT_LOGGED = "script_logged", "A script's message to `redis.log`."
     DEFECT_FOUND = (
         "defect_found",
-        "A bug outside a command. If it interrupted Raft, the applying of an entry or the routing of commands, the "
-        "node exits with code 1. Please report it.",
+        "A bug outside a command. Its client gets `UNKNOWN` or is disconnected. If it interrupted Raft, the applying "
+        "of an entry or work for several clients, the node exits with code 1. Please report it.",
     )
     EVENT_LOOP_STALLED = (
         "event_loop_stalled",

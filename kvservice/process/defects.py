@@ -8,7 +8,7 @@ Guarantees: each is logged with its traceback, and leaves no client waiting. The
     it passed through NODE_COMMANDS         the clients that await a node command, such as SAVE, are disconnected
 
 A connection that ends with a network error is not a bug, and goes to the event loop's default handler.
-Leaves to the caller: stopping (process/server). Exceptions in commands never get here; they become error replies.
+Leaves to the caller: stopping (process/server). Exceptions in commands become error replies (``watch_commands``).
 Reference: asyncio, ``loop.set_exception_handler``, for the keys of a context.
 """
 
@@ -21,6 +21,8 @@ from typing import Any, Final
 
 from kvservice.dispatch.defects import SessionFailedError
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.table import CommandSpec
+from kvservice.state_machine.machine import Machine
 
 CORE: Final = (
     "replication.",
@@ -43,10 +45,13 @@ SERVING: Final = (
     "kvservice.shards.relay",
     "kvservice.shards.routing",
     "kvservice.shards.unrouted",
+    "kvservice.snapshots.taking",
 )
-"""Modules whose callbacks carry the commands and replies of clients."""
+"""Modules whose callbacks carry the commands and replies of clients, including those that come later."""
 NODE_COMMANDS: Final = tuple(f"kvservice.{name}." for name in ("cluster", "node", "process", "shards", "snapshots"))
 """Packages with timers and tasks that finish node commands."""
+LISTENERS: Final = ("kvservice.dispatch.clients.",)
+"""Modules that a command calls on one node only, to answer that node's blocked clients and subscribers."""
 
 log = Log("server")
 
@@ -76,6 +81,18 @@ def watch_loop(
             loop.call_soon_threadsafe(fail_node_commands)
 
     loop.set_exception_handler(handle)
+
+
+def watch_commands(machine: Machine, loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -> None:
+    """Log the exceptions of commands, and call ``on_broken`` for one that has interrupted a write only here."""
+
+    def handle(spec: CommandSpec, error: BaseException) -> None:
+        log.error(Event.COMMAND_DEFECT, command=spec.name, error=repr(error), exc_info=error)
+        if machine.context.applying and passed_through(LISTENERS, error):
+            # The listener's client would never be answered, and the other nodes have completed the command.
+            loop.call_soon(on_broken)
+
+    machine.on_defect = handle
 
 
 def passed_through(modules: tuple[str, ...], error: BaseException) -> bool:

@@ -48,7 +48,7 @@ from kvservice.observability.loop_lag import LoopLag
 from kvservice.observability.loop_meter import LoopMeter
 from kvservice.observability.stats import Stats
 from kvservice.process import gc_policy, systemd
-from kvservice.process.defects import watch_loop
+from kvservice.process.defects import watch_commands, watch_loop
 from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
@@ -56,7 +56,6 @@ from kvservice.process.planes import Planes
 from kvservice.process.rdb_sender import RdbSender
 from kvservice.process.user_files import UserFiles
 from kvservice.process.value_limit import ValueLimit
-from kvservice.protocol.table import CommandSpec
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
@@ -146,7 +145,7 @@ class Server:
         config, loop = self.config, self.loop
         self.stats = Stats(config)
         self.machine = Machine(TABLE, config.databases, random.Random)
-        self.machine.on_defect = _log_defect
+        watch_commands(self.machine, loop, self._broken)
         self.replica = Replica(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
         self.connections = Connections(self.replica)
         self.connections.node_commands.scripts.start()
@@ -399,10 +398,6 @@ class Server:
 
 def _wall_clock_ms() -> int:
     return time_ns() // 1_000_000
-
-
-def _log_defect(spec: CommandSpec, error: BaseException) -> None:
-    log.error(Event.COMMAND_DEFECT, command=spec.name, error=repr(error), exc_info=error)
 
 
 def _crash_point() -> CrashPoint:

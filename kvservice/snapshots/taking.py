@@ -225,7 +225,13 @@ class Snapshots:
         if walk is None or writer is None:
             return
         started = perf_counter()
-        is_last = self._is_finished_by_slice(walk, writer, started + self.slice_seconds())
+        try:
+            is_last = self._is_finished_by_slice(walk, writer, started + self.slice_seconds())
+        except Exception as error:
+            # Otherwise the snapshot would stay in progress, and SAVE and the shutdown would wait for ever.
+            log.error(Event.DEFECT_FOUND, text="a snapshot failed", error=repr(error), exc_info=error)
+            writer.fail(error)
+            return
         seconds = perf_counter() - started
         self.slice_seconds_max = max(self.slice_seconds_max, seconds)
         self.note("snapshot", seconds * 1000)

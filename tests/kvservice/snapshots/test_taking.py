@@ -41,7 +41,7 @@ class Bench:
         self.disk.make_dirs(SNAPSHOTS)
         self.config = Config(**settings)
         self.machine = Machine(TABLE, 16, random.Random)
-        self.runner = Runner(self.machine, Stats(self.config), lambda _session: None, lambda _seconds, _act: None)
+        self.runner = Runner(self.machine, Stats(self.config), Mock(), lambda _seconds, _act: None)
         self.runner.subscribe(Mock(), self.runner.replay)
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)
@@ -309,6 +309,15 @@ async def test_a_snapshot_that_fails_is_answered_and_leaves_no_file_behind(call:
     assert await bench.saved() == OK
     assert bench.snapshots.taken == 1
     assert bench.indexes == [2]
+
+
+async def test_a_bug_in_the_scan_fails_the_snapshot_and_the_next_one_succeeds(monkeypatch) -> None:
+    bench = Bench()
+    bench.write("SET k v")
+    with monkeypatch.context() as patch:
+        patch.setattr("kvservice.state_machine.snapshot.SnapshotWalk.next_slice", lambda *_arguments: 1 / 0)
+        assert b"ZeroDivisionError" in (await bench.saved()).text
+    assert await bench.saved() == OK
 
 
 async def test_an_old_snapshot_that_cannot_be_removed_does_not_fail_the_new_one() -> None:
