@@ -22,8 +22,8 @@ from tests.checkers.resp import HOST, REPLY_TIMEOUT_S, Connection, ErrorReply
 from tests.checkers.tools import HISTORIES
 from tests.harness.certificates import authority, certificate
 from tests.released.programs import released_program
+from tests.released.releases import LATEST
 
-LAST_RELEASE = "1d930c6"
 PATIENCE_S = 60.0
 # A cluster has a block of ports to itself, so that no other program takes the port of a node that is down. The blocks
 # lie below the ports that the kernel and the other tests hand out.
@@ -237,7 +237,7 @@ class Cluster:
         if not node.is_compiled:
             environment["REDAN_COMPILED"] = "no"
         if node.is_released:
-            code, variables = released_program(LAST_RELEASE)
+            code, variables, _level = released_program(LATEST)
             environment |= {**variables, "PYTHONPATH": f"{code}{os.pathsep}{variables['PYTHONPATH']}"}
         with node.log_path.open("ab") as log:
             node.process = subprocess.Popen(

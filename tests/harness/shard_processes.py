@@ -19,7 +19,6 @@ import redis
 
 from kvservice.cli.program import run_command
 from kvservice.keyspace.slots import slot_of
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.released.programs import TODAY, Program
@@ -96,7 +95,7 @@ class ShardProcesses:
 
     def prepare(self) -> None:
         """Run ``redan ctl shard prepare``, and wait until the nodes of shard 0 listen on their cluster ports."""
-        level = NEWEST_LEVEL if self._program is TODAY else LEVEL_3
+        level = self._program.level
         for node in self[0].running():
             self[0].until(partial(node.has_said, "feature_level_reached", feature_level=level), "the level")
         self.shard_ctl("prepare")

@@ -19,7 +19,9 @@ from typing import Final, NamedTuple
 
 import pytest
 
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import ROOT, NodeProcess
+from tests.released.releases import LATEST, LEVELS
 
 CHECKOUTS: Final = ROOT / "build" / "released"
 SOURCES: Final = ("kvservice", "replication", "persistence", "proto", "clients/python", "requirements.lock")
@@ -31,6 +33,8 @@ class Program(NamedTuple):
 
     code: Path
     environment: Mapping[str, str | None]
+    level: int
+    """Its feature level."""
 
     def is_run_by(self, node: NodeProcess) -> None:
         """Let a node run this version from its next start on."""
@@ -38,7 +42,7 @@ class Program(NamedTuple):
         node.environment.update(self.environment)
 
 
-TODAY: Final = Program(ROOT, {name: os.environ.get(name) for name in ("PYTHONPATH", "REDAN_COMPILED")})
+TODAY: Final = Program(ROOT, {name: os.environ.get(name) for name in ("PYTHONPATH", "REDAN_COMPILED")}, NEWEST_LEVEL)
 
 
 def released_program(commit: str) -> Program:
@@ -56,7 +60,19 @@ def released_program(commit: str) -> Program:
     # Without "no", the editable install would lend it compiled modules of today. A release from before there were any
     # refuses the variable.
     compiled = "no" if (code / "persistence" / "compiled.py").exists() else None
-    return Program(code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled})
+    return Program(code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}, LEVELS[commit])
+
+
+def upgraded_from(level_min: int = 1) -> pytest.MarkDecorator:
+    """Run a live upgrade from each release, as ``commit``: from the latest in CI, and from the others nightly."""
+    commits = [commit for commit, level in LEVELS.items() if level >= level_min]
+    return pytest.mark.parametrize(
+        "commit",
+        [
+            pytest.param(commit, marks=pytest.mark.slow if commit == LATEST else pytest.mark.nightly)
+            for commit in commits
+        ],
+    )
 
 
 def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:

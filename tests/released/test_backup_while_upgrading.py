@@ -11,7 +11,7 @@ from tests.harness.cluster_processes import ClusterProcesses, store
 from tests.released.programs import released_program
 from tests.released.releases import LEVELS, level_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
 def test_beside_a_release_without_backups_only_a_stale_backup_is_taken(tmp_path: Path) -> None:

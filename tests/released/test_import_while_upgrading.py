@@ -1,4 +1,4 @@
-"""An import into a cluster that still has a member of the last release stores what it can, and lists the rest."""
+"""An import into a cluster that still has a member of release b11048f stores what it can, and lists the rest."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.harness.cluster_processes import ClusterProcesses
 from tests.kvservice.migration.servers import RECORDED, Node, logged
 from tests.released.programs import released_program
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
 def test_what_needs_level_3_is_listed_whichever_version_leads(tmp_path: Path) -> None:

@@ -10,32 +10,36 @@ from random import Random
 
 import pytest
 
+from kvservice.commands.internal.feature_level import RAISE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.registry import TABLE_FORMATS
+from replication.feature_level import LEVEL_4
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
-from tests.kvservice.state_machine.log_entries import Entries
+from tests.kvservice.state_machine.log_entries import Entries, EntriesOfLevel4
 from tests.released.programs import released_program
+from tests.released.releases import LATEST, LEVELS
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
 CALLS = 300
 """Of each command with new options."""
-IMPORTS = {
+IMPORTS = "from kvservice.state_machine.machine import Machine; from kvservice.node.commands.registry import TABLE"
+OLDER_IMPORTS = {
     "b11048f": "from kvservice.keyspace.machine import Machine; from kvservice.node_commands.registry import TABLE",
-    "1d930c6": "from kvservice.state_machine.machine import Machine\n"
-    "from kvservice.node.commands.registry import TABLE",
 }
 """The programs below run in a release, and need its module names."""
 REPLAY = """
 import pickle, random, sys
 machine = Machine(TABLE, 16, random.Random)
+request_ids = "once" if hasattr(machine, "once") else "request_ids"
 for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.begin_entry(index, 1, stamp_ms, payload)
     machine.replay(payload)
     machine.end_entry()
-    print(machine.digests.value, machine.tables.digest, machine.once.digest)
+    print(machine.digests.value, machine.tables.digest, getattr(machine, request_ids).digest)
 """
 CALL = """
 import pickle, random, sys
@@ -48,13 +52,30 @@ for index, call in enumerate(log, 1):
     machine.end_entry()
     print(repr(encode_resp3(replies)), machine.digests.value)
 """
+DECLARED = """
+from kvservice.state_machine.tables.registry import TABLE_FORMATS
+for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs):
+    print(spec.name, spec.level)
+for table in TABLE_FORMATS.values():
+    print("table", table.code, table.level)
+"""
 
 
-@pytest.mark.parametrize(("commit", "level"), [("b11048f", 2), ("1d930c6", 3)])
+def test_only_released_commands_and_tables_have_a_released_feature_level():
+    """A new one with such a level would enter the log while members of the release, which cannot read it, still run."""
+    levels = {spec.name: spec.level for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs)}
+    levels |= {f"table {table.code}": table.level for table in TABLE_FORMATS.values()}
+    claimed = {f"{name} {level}" for name, level in levels.items() if level <= LEVELS[LATEST]}
+    differing = claimed ^ set(printed_by(LATEST, DECLARED, None))
+    # The command that raises the level must run below that level.
+    assert {line for line in differing if not line.startswith(RAISE.decode().lower())} == set()
+
+
+@pytest.mark.parametrize(("commit", "level"), [*LEVELS.items()][1:])
 @pytest.mark.slow
 def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit, level):
     machine = Machine(TABLE, 16, Random)
-    entries, log, digests = Entries(machine, level), [], []
+    entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for index in range(1, ENTRIES):
         log.append((index, START_MS + 100 * index, encode_commands(commands)))
@@ -104,7 +125,7 @@ def printed_by(commit, source, given):
     program = released_program(commit)
     environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}
     ended = subprocess.run(
-        [sys.executable, "-c", IMPORTS[commit] + source],
+        [sys.executable, "-c", OLDER_IMPORTS.get(commit, IMPORTS) + source],
         input=pickle.dumps(given),
         cwd=program.code,
         env=environment,

@@ -12,7 +12,7 @@ from tests.harness.backups import redan, until
 from tests.harness.cluster_processes import ClusterNode, Writer
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
-from tests.released.programs import TODAY, released_program
+from tests.released.programs import TODAY, released_program, upgraded_from
 from tests.released.releases import having, label, own_ports, unpack
 from tests.system.test_shard_copies import ctl, keys_of, restored_cluster
 from tests.system.test_shard_moves import make_leader
@@ -66,10 +66,10 @@ def test_a_backup_of_shards_restores_each_key_once(archive: Path, tmp_path: Path
         check_keys(nodes[1])
 
 
-@pytest.mark.slow
+@upgraded_from(level_min=3)
 @pytest.mark.timeout(600)  # Twelve starts, half of them without compiled modules.
-def test_two_shards_are_upgraded_node_by_node_under_writes_and_a_slot_move(tmp_path: Path) -> None:
-    with ShardProcesses(tmp_path, 2, 3, program=released_program("1d930c6")) as cluster:
+def test_two_shards_are_upgraded_node_by_node_under_writes_and_a_slot_move(commit: str, tmp_path: Path) -> None:
+    with ShardProcesses(tmp_path, 2, 3, program=released_program(commit)) as cluster:
         with Writer(cluster[0]) as writer:
             for number, shard in cluster.shards.items():
                 for node in shard.nodes.values():

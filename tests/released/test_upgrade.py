@@ -11,25 +11,24 @@ from persistence.snapshot_format import FORMAT_VERSION
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterProcesses, Writer, missing
 from tests.harness.process import NodeProcess
-from tests.released.programs import TODAY, Program, released_program
-from tests.released.releases import LEVELS, RELEASES, label, level_of
+from tests.released.programs import TODAY, Program, released_program, upgraded_from
+from tests.released.releases import LEVELS, level_of
 
 WRITES = 100
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)  # Ten starts, under writes.
-@pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release: Path, tmp_path: Path) -> None:
-    old = released_program(release.name)
+@upgraded_from()
+def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(commit: str, tmp_path: Path) -> None:
+    old = released_program(commit)
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():
         old.is_run_by(node)
     with cluster, Writer(cluster) as writer:
         for name, node in cluster.nodes.items():
             if name != "n1":
-                assert level_of(cluster["n1"]) == LEVELS[release.name]
-            if name != "n1" and LEVELS[release.name] == 1:
+                assert level_of(cluster["n1"]) == LEVELS[commit]
+            if name != "n1" and LEVELS[commit] == 1:
                 with pytest.raises(redis.ResponseError, match="needs every member of the cluster to run a newer"):
                     cluster["n1"].client().pipeline(transaction=True).incr("renewed").execute()
             writer.wait_for(WRITES)
@@ -51,8 +50,8 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release:
         acknowledged = writer.stop()
         cluster.until_all_applied()
         assert {node.name: missing(node, acknowledged) for node in cluster.running()} == {"n1": [], "n2": [], "n3": []}
-        if LEVELS[release.name] < NEWEST_LEVEL:
-            check_old_program_is_refused(cluster, old, LEVELS[release.name])
+        if LEVELS[commit] < NEWEST_LEVEL:
+            check_old_program_is_refused(cluster, old, LEVELS[commit])
 
 
 def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level: int) -> None:
@@ -70,7 +69,7 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
     cluster.until(lambda: refusal in node.log_path.read_text(), "the old program to say why it is refused")
 
 
-@pytest.mark.parametrize("commit", ["7aa5e95", "b11048f"])
+@pytest.mark.parametrize("commit", [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL])
 def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path):
     node = NodeProcess(tmp_path).start()
     node.kill()
@@ -82,7 +81,7 @@ def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path)
         node.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_new_rules_options_and_commands_wait_until_every_node_can_read_them(tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user app on >secret ~* +get +sentinel\n")

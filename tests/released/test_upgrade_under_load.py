@@ -22,7 +22,7 @@ from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterPr
 from tests.harness.oracle import Connection
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
-from tests.released.programs import TODAY, released_program
+from tests.released.programs import TODAY, released_program, upgraded_from
 from tests.released.releases import LEVELS, level_of
 
 # So many more jobs are taken, and transactions committed, between two steps of the upgrade.
@@ -144,10 +144,9 @@ def check_log(node: ClusterNode) -> None:
     ] == []
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", ["followers", "leader"])
-@pytest.mark.parametrize("commit", ["b11048f", "1d930c6"])
+@upgraded_from(level_min=2)
 def test_no_job_or_transaction_is_lost_or_repeated_and_digests_stay_equal(
     commit: str, first: str, tmp_path: Path
 ) -> None:

@@ -305,7 +305,7 @@ class Entries:
 
 
 class EntriesOfLevel4(Entries):
-    """Also the commands that need feature level 4. ``Entries`` has only those that the last release can replay."""
+    """Also the commands that need feature level 4 or later. ``Entries`` has only those of level 3."""
 
     def _suffix_of_wait(self):
         return self.pick([b"", b"", OFFERED])
@@ -317,6 +317,7 @@ class EntriesOfLevel4(Entries):
         context = self.machine.context
         return super()._of_nodes() | {
             "redan.needs.newer.version.4": lambda: raising(4),
+            "redan.needs.newer.version.5": lambda: raising(5),
             "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if context.database_count == 2 else b"2"],
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
