@@ -33,7 +33,7 @@ OWN_FAULTS = {
     "shards-in-upgrade": ["cut-between-shards", "diverge"],
 }
 # The other checkers use keys of several slots together, or look into the nodes of one cluster.
-WITH_SHARDS = {"coordination": "coordination", "equality": "coordination"}
+WITH_SHARDS = {"coordination": "coordination", "equality": "coordination", "shared-connections": "shared-connections"}
 # What a run takes, about: in all, to start and to judge, and for one fault.
 RUN_S = 80
 OVERHEAD_S = 12
@@ -56,6 +56,14 @@ def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[st
     """Return the checker and setup of each run, so that both change from run to run and all pairs come in turn."""
     period = math.lcm(len(checkers), len(setups))
     return [(checkers[at % len(checkers)], setups[(at + at // period) % len(setups)]) for at in range(count)]
+
+
+def checker_for(name: str, setup: str) -> str:
+    """Return the checker itself if it can run in a setup, or else one that can."""
+    # Release 0.2.0 is known to fail on shared connections.
+    if name == "shared-connections" and "released_nodes" in SETUPS[setup]:
+        return "histories"
+    return WITH_SHARDS.get(name, "histories") if "shards" in setup else name
 
 
 def choose_faults(seconds: float, runs_left: int, so_far: Counter[str], random: Random) -> list[str]:
@@ -91,7 +99,7 @@ def main() -> int:
     total_s = arguments.minutes * 60
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
     pairs = pair_up(arguments.checkers, arguments.setups, count)
-    pairs = [(WITH_SHARDS.get(name, "histories") if "shards" in setup else name, setup) for name, setup in pairs]
+    pairs = [(checker_for(name, setup), setup) for name, setup in pairs]
     reports: list[Report] = []
     for number, (checker, setup) in enumerate(pairs):
         seed, kind = arguments.seed + number, CHECKERS[checker]
@@ -103,7 +111,7 @@ def main() -> int:
             so_far = sum((report.faults for report in reports), Counter())
             faults = choose_faults(seconds, sum(not each.ONLY_FAULTS for each in to_come), so_far, Random(seed))
         if not arguments.faults:
-            faults = [*faults, *OWN_FAULTS.get(setup, ())]
+            faults = [*dict.fromkeys([*faults, *kind.REQUIRED_FAULTS, *OWN_FAULTS.get(setup, ())])]
         if "shards" in setup:
             faults = [fault for fault in faults if fault not in UNFIT_FAULTS]
         plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])

@@ -20,6 +20,8 @@ class Checker:
     SHARE_OF_TIME = 1.0
     ONLY_FAULTS: tuple[str, ...] = ()
     """The faults of a long run, if only these can show what the checker looks for."""
+    REQUIRED_FAULTS: tuple[str, ...] = ()
+    """The faults that each run of `python -m tests.checkers` has, however short it is."""
 
     def __init__(self, cluster: Cluster, report: Report):
         self.cluster = cluster
@@ -37,6 +39,9 @@ class Checker:
     def during_long_fault(self) -> Iterator[None]:
         """Surround a fault that lasts as long as its work takes, which is minutes on a busy machine."""
         yield
+
+    def after_fault(self) -> None:
+        """Check what must hold once the cluster serves again."""
 
     def stop(self) -> None:
         self.stopping.set()

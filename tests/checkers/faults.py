@@ -75,6 +75,19 @@ class Injector:
         node.process.send_signal(signal.SIGCONT)
         return True
 
+    def outage(self, overtime_s: float) -> bool:
+        """Pause all nodes but one, until that one has been closing its connections for some time for want of a leader."""
+        # Release 0.2.0 is known to leave connections open and silent after this.
+        node = self._aim_at(self.random.choice([node for node in self.cluster.nodes if not node.is_released]))
+        cut_offs = node.count_events("cut_off")
+        for other in self.cluster.others(node):
+            other.process.send_signal(signal.SIGSTOP)
+        wait_for(lambda: node.count_events("cut_off") > cut_offs, f"{node.name} to notice that it is cut off")
+        time.sleep(overtime_s)
+        for other in self.cluster.others(node):
+            other.process.send_signal(signal.SIGCONT)
+        return True
+
     def wipe(self, node: Node) -> bool:
         node.kill()
         shutil.rmtree(node.data_dir)
@@ -247,6 +260,8 @@ FAULTS: dict[str, Fault] = {
     "pause-follower": lambda inject: inject.pause(inject.follower(), inject.a_while()),
     "pause-leader": lambda inject: inject.pause(inject.leader(), inject.a_while()),
     "pause-long": lambda inject: inject.pause(inject.any_node(), LONG_PAUSE_S),
+    "outage": lambda inject: inject.outage(0),
+    "outage-long": lambda inject: inject.outage(inject.a_while()),
     "wipe": lambda inject: inject.wipe(inject.any_node()),
     "transfer": lambda inject: inject.transfer(),
     "replace-member": lambda inject: inject.replace(inject.any_node()),

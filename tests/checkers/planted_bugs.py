@@ -4,6 +4,7 @@ This is the only file here that imports the product, and only nodes run it. Bugs
 without the compiled modules, which would bypass them.
 """
 
+import itertools
 import sys
 
 from kvservice.protocol.table import CommandSpec
@@ -63,6 +64,13 @@ def reads_join_proposed_entries() -> None:
 
     Router.open_batch = remember
     Router._batch_after_writes = lambda router: router.last_batch
+
+
+def long_replies_never_end() -> None:
+    from kvservice.dispatch.slicing.long_replies import LongReplies
+
+    assert hasattr(LongReplies, "_produce")
+    LongReplies._produce = lambda *_arguments: itertools.repeat(1.0)
 
 
 def watch_sees_no_changes() -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import socket
 import ssl
 import time
+from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
@@ -30,6 +32,29 @@ def encode(command) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
+class _ReaderWithoutTimeout(io.RawIOBase):
+    """Calls a function between attempts to receive. A second thread could not send: TLS sockets are not thread-safe."""
+
+    def __init__(self, peer: socket.socket, interval_s: float, meanwhile: Callable[[], None]):
+        self._peer = peer
+        self._interval_s = interval_s
+        self._meanwhile = meanwhile
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer) -> int:
+        while True:
+            self._peer.settimeout(self._interval_s)
+            try:
+                return self._peer.recv_into(buffer)
+            except TimeoutError:
+                pass
+            finally:
+                self._peer.settimeout(None)
+            self._meanwhile()
+
+
 class Connection:
     """Every method raises OSError if the connection ends, and TimeoutError if a reply does not come."""
 
@@ -47,11 +72,20 @@ class Connection:
         self._reader.close()
         self._socket.close()
 
+    def wait_without_timeout(self, interval_s: float, meanwhile: Callable[[], None]) -> None:
+        """From now on, wait for a reply as long as it takes, and call a function after each interval of silence."""
+        self._reader.close()
+        self._reader = io.BufferedReader(_ReaderWithoutTimeout(self._socket, interval_s, meanwhile))
+
     def call(self, *command):
         return self.pipeline([command])[0]
 
     def pipeline(self, commands, cutting: Random | None = None) -> list:
-        """Send commands in one write, or cut at random bytes into several, and return their replies."""
+        self.send(commands, cutting)
+        return [self.read() for _ in commands]
+
+    def send(self, commands, cutting: Random | None = None) -> None:
+        """Send commands in one write, or cut at random bytes into several."""
         data = b"".join(map(encode, commands))
         start = 0
         if cutting is not None:
@@ -60,7 +94,6 @@ class Connection:
                 start = end
                 time.sleep(cutting.choice([0, 0.0003, 0.002]))
         self._socket.sendall(data[start:])
-        return [self.read() for _ in commands]
 
     def read(self):
         line = self._reader.readline()

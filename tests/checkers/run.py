@@ -18,9 +18,11 @@ from tests.checkers.histories import Histories, LateReads
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
 from tests.checkers.shards import Operator, found_shards
+from tests.checkers.shared_connections import SharedConnections
 from tests.checkers.tools import BUILD
 
 CHECKERS: dict[str, type[Checker]] = {
+    "shared-connections": SharedConnections,
     "histories": Histories,
     "redis-comparison": RedisComparison,
     "equality": Equality,
@@ -107,6 +109,7 @@ def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
                 place = f" in shard {injectors.index(injector)}" * (plan.shards > 1)
                 print(f"    of {injector.victim}{place}, until {time.monotonic() - began:.1f} s", file=log)
                 injector.cluster.wait_until_all_serve()
+                checker.after_fault()
                 if took_effect:
                     report.faults[fault] += 1
                     break

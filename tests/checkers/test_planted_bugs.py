@@ -6,7 +6,7 @@ from tests.checkers import tools
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.run import run
 
-pytestmark = [pytest.mark.checkers, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.checkers, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 LONGER_RUNS_S = (10, 30, 60)
 
@@ -89,3 +89,12 @@ def test_a_diverged_node_fails_the_run_whether_or_not_it_is_repaired(failed_run)
     bug = "one_node_diverges"
     report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)
     assert any("state_diverged" in defect for defect in report.defects)
+
+
+def test_shared_connections_find_a_reply_that_never_comes(failed_run):
+    failed_run("shared-connections", planted_bug="long_replies_never_end", at_the_end={"no reply"})
+
+
+def test_shared_connections_find_lost_and_repeated_writes(failed_run):
+    kinds = {"wrong reply", "lost write", "write applied twice"}
+    failed_run("shared-connections", planted_bug="writes_go_wrong", uncompiled_nodes=3, at_the_end=kinds)

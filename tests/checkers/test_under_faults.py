@@ -53,3 +53,7 @@ def test_replicas_are_equal_after_restarts_and_a_restore():
 
 def test_leases_locks_request_ids_and_versions_keep_their_promises():
     assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))
+
+
+def test_shared_connections_get_all_replies_or_are_closed_after_an_outage():
+    assert_passes(Plan("shared-connections", 18, ("outage", "transfer"), seed=9))

@@ -6,12 +6,13 @@ from random import Random
 
 import pytest
 
-from tests.checkers.__main__ import SETUPS, choose_faults, pair_up
+from tests.checkers.__main__ import FAULT_S, SETUPS, choose_faults, pair_up
 from tests.checkers.cluster import is_defect
 from tests.checkers.faults import FAULTS
 from tests.checkers.plan import Plan, Report
 from tests.checkers.resp import ErrorReply, is_caused_by_a_fault
 from tests.checkers.run import CHECKERS
+from tests.checkers.shared_connections import Caller, violations_of
 
 pytestmark = pytest.mark.checkers
 
@@ -55,8 +56,8 @@ def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
 
 
 def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
-    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 30))) == len(CHECKERS) * len(SETUPS)
-    assert {*choose_faults(77, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 36))) == len(CHECKERS) * len(SETUPS)
+    assert {*choose_faults(FAULT_S * len(FAULTS), 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 
 def test_short_runs_share_all_faults_among_them():
@@ -77,3 +78,20 @@ def test_short_runs_share_all_faults_among_them():
 )
 def test_only_errors_that_a_fault_causes_excuse_a_difference_from_redis(text, is_excused):
     assert is_caused_by_a_fault(ErrorReply(text)) is is_excused
+
+
+@pytest.mark.parametrize(
+    ("reply", "stored", "kinds"),
+    [
+        (1, [b"a"], []),
+        (1, [], ["lost write"]),
+        (1, [b"b", b"a"], ["wrong reply"]),
+        (None, [b"a"], []),
+        (None, [b"a", b"a"], ["write applied twice"]),
+        (ErrorReply("UNKNOWN"), [b"a"], []),
+        (ErrorReply("CLUSTERDOWN"), [], []),
+        (ErrorReply("CLUSTERDOWN"), [b"a"], ["refused write applied"]),
+    ],
+)
+def test_a_write_on_a_shared_connection_must_be_stored_as_its_reply_says(reply, stored, kinds):
+    assert [kind for kind, _text in violations_of(Caller("key", {b"a": reply}), stored)] == kinds
