@@ -76,7 +76,7 @@ class Injector:
         return True
 
     def outage(self, overtime_s: float) -> bool:
-        """Pause all nodes but one, until that one has been closing its connections for some time for want of a leader."""
+        """Pause all nodes but one, until some time after that one has begun to close its connections."""
         # Release 0.2.0 is known to leave connections open and silent after this.
         node = self._aim_at(self.random.choice([node for node in self.cluster.nodes if not node.is_released]))
         cut_offs = node.count_events("cut_off")

@@ -9,25 +9,17 @@ import json
 import re
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
 from typing import Any, Final
 
 from kvservice.cli.program import run_command
-from tests.harness.process import POLL_S, ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.process import ROOT, NodeProcess
+from tests.harness.waiting import until
 
 S3_PYTHON: Final = ROOT / "build" / "s3-tools" / "bin" / "python"
-
-
-def until(condition: Callable[[], object], what: Callable[[], str] | str) -> Any:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (found := condition()):
-        assert time.monotonic() < deadline, what() if callable(what) else what
-        time.sleep(POLL_S)
-    return found
 
 
 def endpoint_of(node: NodeProcess, plane: str = "grpc") -> str:

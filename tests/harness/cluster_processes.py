@@ -31,13 +31,13 @@ from kvservice.cli.program import run_command
 from kvservice.cluster.client import ClusterClient
 from redan.cluster.v1 import cluster_pb2
 from tests.harness.process import POLL_S, TIMEOUT_S, NodeProcess
+from tests.harness.waiting import until
 
 REDIS_ERRORS: Final = (redis.RedisError, OSError)
 FREE_PORTS: Final = range(20_000, 32_000)
 PORT_TRIES: Final = 200
 PORT_TURN: Final = Path(tempfile.gettempdir()) / f"redan-test-ports-{os.getuid()}"
 """A file, shared by all test processes, that holds the index in FREE_PORTS of the next port to hand out."""
-POLL_S_MAX: Final = 0.05
 KEEPS_CLIENTS: Final = ("--cut-off-after-ms", "0")
 """Options that stop a node from closing its client connections when it has had no leader for some time.
 
@@ -148,17 +148,12 @@ class ClusterProcesses:
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
         """Wait for a condition. If it raises because a node does not respond, it counts as not yet met."""
-        began = time.monotonic()
-        while (waited_s := time.monotonic() - began) < TIMEOUT_S:
-            try:
-                if condition():
-                    return
-            except (*REDIS_ERRORS, grpc.RpcError):
-                pass
-            # Polling takes processor time from parallel tests, so the interval grows with the wait.
-            time.sleep(min(POLL_S + waited_s / 10, POLL_S_MAX))
-        logs = "\n".join(f"{name}:\n{node.log_path.read_text()[-3000:]}" for name, node in self.nodes.items())
-        raise TimeoutError(f"waited {TIMEOUT_S:.0f} s for {what}\n{logs}")
+
+        def with_logs() -> str:
+            logs = (f"{name}:\n{node.log_path.read_text()[-3000:]}" for name, node in self.nodes.items())
+            return "\n".join([what, *logs])
+
+        until(condition, with_logs, ignoring=(*REDIS_ERRORS, grpc.RpcError))
 
     def until_all_applied(self) -> None:
         """Wait until every running node has applied all entries that the leader's log holds at the time of the call."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from errno import EIO
 from pathlib import Path
 from typing import Final
@@ -18,8 +18,10 @@ from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
 from persistence.disk import RealDisk
 from persistence.errors import DiskFailed
+from tests.harness.async_waiting import until
+from tests.harness.waiting import TIMEOUT_S
 
-WAIT_SECONDS: Final = 60.0
+WAIT_SECONDS: Final = TIMEOUT_S
 
 
 class FailingDisk(RealDisk):
@@ -89,9 +91,3 @@ class LocalServer:
         """Request a graceful shutdown and return the exit code."""
         self.server.replica.this_node.shutdown()
         return await self.ended()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.002)

@@ -29,18 +29,12 @@ from replication.peers import ForwardCall, PeerEvent, Peers
 from replication.snapshot_receiver import SnapshotReceiver
 from replication.snapshot_stream import SnapshotSender
 from replication.wire import StateDigest
+from tests.harness.async_waiting import until
+from tests.harness.waiting import TIMEOUT_S
 
-WAIT_SECONDS: Final = 60.0
+WAIT_SECONDS: Final = TIMEOUT_S
 CLUSTER: Final = "c1"
 QUICK: Final = PeerOptions(retry_seconds_max=0.1, greeting_seconds=30.0)
-
-
-async def until(condition: Callable[[], object], what: str = "") -> None:
-    """Wait until ``condition()`` is true, in steps of a millisecond."""
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
-    assert condition(), what
 
 
 def closed_port() -> int:

@@ -25,10 +25,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.harness.fork_server import ForkedNode, can_fork
+from tests.harness.waiting import TIMEOUT_S
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-# Waits normally end within seconds, but can take this long on a busy machine.
-TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.01
 PLANES: Final = ("resp", "grpc", "peer", "admin")
 

@@ -28,9 +28,10 @@ from typing import Any, Final
 import pytest
 import redis
 
+from tests.harness.waiting import TIMEOUT_S
 from tests.helm.charts import RELEASE, ROOT, Manifest, node_files, one
 
-READY_SECONDS_MAX: Final = 120.0
+READY_SECONDS_MAX: Final = 2 * TIMEOUT_S
 POLL_SECONDS: Final = 0.05
 PROBE_SECONDS: Final = 1.0
 """What the kubelet waits for an answer where the manifest does not say."""

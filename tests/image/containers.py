@@ -19,7 +19,6 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -28,11 +27,12 @@ from typing import Any, Final, NamedTuple
 import pytest
 
 from tests.harness.links import NAMESPACES, inside
+from tests.harness.waiting import TIMEOUT_S, until
 from tests.image.seccomp import runtime_default
 from tests.image.sources import ROOT, digest
 
 BUILT: Final = ROOT / "build" / "image"
-WAIT_SECONDS_MAX: Final = 120.0
+WAIT_SECONDS_MAX: Final = 2 * TIMEOUT_S
 POLL_SECONDS: Final = 0.05
 _KERNEL_MOUNTS: Final = (
     ("/proc", "proc", ()),
@@ -265,13 +265,13 @@ class Container:
 
 def wait_until(container: Container, holds: Callable[[], bool]) -> None:
     """Wait until something holds; raises with the log when it never does, or the container ends before."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not holds():
-        if not container.is_running():
+
+    def is_met() -> bool:
+        if not (result := holds()) and not container.is_running():
             raise RuntimeError(f"the container has ended:\n{container.log()}")
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not so after {WAIT_SECONDS_MAX:.0f} s:\n{container.log()}")
-        time.sleep(POLL_SECONDS)
+        return result
+
+    until(is_met, container.log, timeout_s=WAIT_SECONDS_MAX)
 
 
 def answers(namespace: str, host: str, port: int, path: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -14,17 +13,16 @@ from kvservice.process.server import EXIT_STORAGE
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import store
 from tests.harness.small_disk import needs_mount, small_disk
-from tests.helm.pods import POLL_SECONDS, READY_SECONDS_MAX, Pod, PodSet
+from tests.harness.waiting import until
+from tests.helm.pods import READY_SECONDS_MAX, Pod, PodSet
 
 SMALL = ("--set", "shutdown.waitSeconds=1,settings.wal_segment_bytes=1mb,settings.snapshot_every_bytes=0")
 
 
 def wait_for(pod: Pod, condition: Callable[[str], bool], what: str) -> None:
     """Wait until a condition holds for the log of a pod."""
-    deadline = time.monotonic() + READY_SECONDS_MAX
-    while not condition(text := pod.log_path.read_text()):
-        assert time.monotonic() < deadline, f"{pod.name}: {what}\n{text[-4000:]}"
-        time.sleep(POLL_SECONDS)
+    log = pod.log_path.read_text
+    until(lambda: condition(log()), lambda: f"{pod.name}: {what}\n{log()[-4000:]}", timeout_s=READY_SECONDS_MAX)
 
 
 @needs_mount

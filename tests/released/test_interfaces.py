@@ -15,8 +15,9 @@ import pytest
 import yaml
 
 from kvservice.cli.program import run_command
-from tests.harness.backups import endpoint_of, until
+from tests.harness.backups import endpoint_of
 from tests.harness.process import ROOT, NodeProcess
+from tests.harness.waiting import until
 from tests.released.releases import RELEASES, having, label
 
 CHART = ROOT / "helm" / "redan"

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.backups import redan, until
+from tests.harness.backups import redan
 from tests.harness.cluster_processes import ClusterNode, Writer
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
+from tests.harness.waiting import until
 from tests.released.programs import TODAY, released_program, upgraded_from
 from tests.released.releases import having, label, own_ports, unpack
 from tests.system.test_shard_copies import ctl, keys_of, restored_cluster

@@ -15,9 +15,10 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import InstallSnapshot
 from replication.peer_aliases import Aliases
 from replication.peers import PeerEvent
+from tests.harness.async_waiting import until
 from tests.harness.certificates import authority, certificate
 from tests.harness.names import dropping_packets
-from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy
 from tests.harness.peer_transports import each_transport  # noqa: F401
 from tests.harness.snapshots import MEMBERS, write_snapshot
 

@@ -30,7 +30,8 @@ from replication.peer_secret import (
 )
 from replication.peers import FORWARD, PeerEvent
 from replication.snapshot_stream import TRANSFER_SNAPSHOT, TransferFailed
-from tests.harness.peer_nodes import PeerNode, until
+from tests.harness.async_waiting import until
+from tests.harness.peer_nodes import PeerNode
 from tests.harness.peer_transports import each_transport  # noqa: F401
 from tests.harness.snapshots import MEMBERS, write_snapshot
 

@@ -16,7 +16,8 @@ from replication.peer_link import EXCHANGE, LinkBroken
 from replication.peer_server import PeerServer
 from replication.peer_servicer import ForwardStream
 from replication.peers import FORWARD
-from tests.harness.peer_nodes import QUICK, PeerNode, Proxy, closed_port, echo, until
+from tests.harness.async_waiting import until
+from tests.harness.peer_nodes import QUICK, PeerNode, Proxy, closed_port, echo
 from tests.harness.peer_transports import each_transport  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("each_transport")

@@ -17,8 +17,9 @@ from replication.core.messages import Heartbeat
 from replication.peer_channel import Dialer, server_credentials
 from replication.peer_pems import PeerTls, PemUnusable
 from replication.peer_server import PeerServer
+from tests.harness.async_waiting import until
 from tests.harness.certificates import authority, certificate
-from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode
 from tests.harness.peer_transports import each_transport  # noqa: F401
 
 

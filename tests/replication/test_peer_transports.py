@@ -25,8 +25,9 @@ from replication.http2 import connecting
 from replication.peer_link import EXCHANGE
 from replication.peer_pems import PeerTls
 from replication.peer_servicer import ForwardStream
+from tests.harness.async_waiting import until
 from tests.harness.certificates import authority, certificate
-from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, closed_port, until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, closed_port
 from tests.harness.peer_transports import NEEDS_COMPILED
 from tests.harness.snapshots import MEMBERS, write_snapshot
 

@@ -17,7 +17,8 @@ from replication.core.messages import AppendEntries, Entry, EntryKind, Heartbeat
 from replication.peer_link import HELD_MESSAGES_MAX, WRITE_CUT_SHORT, _reason
 from replication.peers import PeerEvent
 from replication.wire import StateDigest
-from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, closed_port, until
+from tests.harness.async_waiting import until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, Proxy, closed_port
 from tests.harness.peer_transports import each_transport  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("each_transport")

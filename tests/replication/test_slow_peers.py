@@ -11,7 +11,8 @@ import pytest
 from replication.peer_link import LinkBroken
 from replication.peer_servicer import PeerServicer
 from replication.peers import PeerEvent
-from tests.harness.peer_nodes import QUICK, PeerNode, until
+from tests.harness.async_waiting import until
+from tests.harness.peer_nodes import QUICK, PeerNode
 
 HASTY = QUICK._replace(greeting_seconds=0.1)
 SLOW_SECONDS = 0.3

@@ -17,8 +17,8 @@ from replication import snapshot_receiver
 from replication.core.messages import InstallSnapshot
 from replication.snapshot_receiver import INCOMING, SnapshotReceiver, TransferRefused, remove_partial_snapshots
 from replication.snapshot_stream import CHUNK_BYTES
+from tests.harness.async_waiting import until
 from tests.harness.disk import FaultyDisk, keep_none
-from tests.harness.peer_nodes import until
 from tests.harness.snapshots import write_snapshot
 
 DIRECTORY = Path("/data/snapshots")

@@ -22,8 +22,9 @@ from redan.raft.v1 import raft_pb2
 from replication.core.messages import InstallSnapshot
 from replication.snapshot_receiver import INCOMING
 from replication.snapshot_stream import CHUNK_BYTES, TRANSFER_SNAPSHOT, RateLimit, TransferFailed, open_newest
+from tests.harness.async_waiting import until
 from tests.harness.disk import FaultyDisk
-from tests.harness.peer_nodes import QUICK, PeerNode, Proxy, until
+from tests.harness.peer_nodes import QUICK, PeerNode, Proxy
 from tests.harness.snapshots import MEMBERS, write_snapshot
 
 DIRECTORY = Path("/data/snapshots")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import ssl
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -92,10 +91,3 @@ def is_served(node, plane, trusted=None, shown=None):
         return fetch(address, "/v1/keys", trusted, shown)[0] == 200
     except (redis.ConnectionError, grpc.RpcError, OSError, http.client.HTTPException):
         return False
-
-
-def until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)

@@ -10,8 +10,8 @@ from kvservice.node.acl.file import BadUserFile, read_users
 from kvservice.node.acl.rules import BadRule, User, joined
 from kvservice.node.commands.registry import TABLE
 from tests.harness.server_plane import Caller
+from tests.harness.waiting import until
 from tests.released.programs import TODAY, released_node
-from tests.security.doors import until
 
 HEAD = b"on nopass sanitize-payload "
 

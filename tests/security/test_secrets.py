@@ -14,7 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
-from tests.security.doors import channel_of, fetch, until
+from tests.harness.waiting import until
+from tests.security.doors import channel_of, fetch
 
 SECRETS = [f"hush-{name}" for name in ("default", "file", "set", "multi", "wrong", "next", "between-the-nodes")]
 TALK = [

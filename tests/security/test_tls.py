@@ -22,17 +22,8 @@ from replication.peer_pems import PeerTls
 from tests.harness.cluster_processes import ClusterProcesses, Writer
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
-from tests.security.doors import (
-    PORTS,
-    Files,
-    channel_of,
-    context_of,
-    fetch,
-    is_served,
-    redis_client,
-    tls_options,
-    until,
-)
+from tests.harness.waiting import until
+from tests.security.doors import PORTS, Files, channel_of, context_of, fetch, is_served, redis_client, tls_options
 
 TLS_PORTS = [f"{port}_tls" for port in PORTS]
 SERVED = {

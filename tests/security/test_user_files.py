@@ -12,7 +12,8 @@ from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
-from tests.security.doors import redis_client, until
+from tests.harness.waiting import until
+from tests.security.doors import redis_client
 
 USERS = "user default off\nuser admin on >sécret ~* &* +@all\nuser app on >word ~app:* +@read (+set ~log:*)\n"
 

@@ -12,8 +12,9 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
+from tests.harness.waiting import until
 from tests.kvservice.http.api.calling import http_of
-from tests.security.doors import channel_of, until
+from tests.security.doors import channel_of
 
 READ = "\"return redis.call('GET', 'other:1')\""
 LIBRARY = "#!lua name=reads\nredis.register_function('read', function() return redis.call('GET', 'other:1') end)"

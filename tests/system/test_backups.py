@@ -27,10 +27,11 @@ import redis
 from kvservice.backup.archive import PART_BYTES
 from kvservice.backup.times import format_time
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_running, restored, until, until_said
+from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_running, restored, until_said
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -17,9 +17,9 @@ from typing import Final
 import redis
 
 from kvservice.cli.local_cluster import LISTENERS
-from tests.harness.backups import until
 from tests.harness.cluster_processes import free_ports
 from tests.harness.process import POLL_S, ROOT
+from tests.harness.waiting import until
 
 WAIT_S: Final = 90.0
 TOLD = "Ctrl-C stops all of them"

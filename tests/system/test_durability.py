@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,16 +15,9 @@ from persistence.segment import list_segments
 from persistence.snapshot_files import list_snapshots
 from replication.storage import decode_record
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.waiting import until
 
 LAST_MOMENT_MS = 10
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition, with a bound."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "it did not happen in time"
-        time.sleep(0.01)
 
 
 def restart(node: NodeProcess, how: str) -> None:

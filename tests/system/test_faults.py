@@ -16,7 +16,8 @@ import redis
 from kvservice.process.server import EXIT_STORAGE
 from persistence.disk import RealDisk
 from persistence.segment import FrameReader, list_segments, read_header
-from tests.harness.local_server import WAIT_SECONDS, LocalServer, until
+from tests.harness.async_waiting import until
+from tests.harness.local_server import WAIT_SECONDS, LocalServer
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.harness.small_disk import SMALL_DISK_BYTES, needs_mount, small_disk
 

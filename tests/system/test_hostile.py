@@ -7,7 +7,7 @@ import resource
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from tests.harness.hostile import (
     exchange,
 )
 from tests.harness.process import NodeProcess
+from tests.harness.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unforked_nodes")
 
@@ -54,14 +55,6 @@ def assert_serves(node: NodeProcess) -> None:
     with node.connect() as peer:
         peer.sendall(encode_commands([[b"SET", b"served", b"yes"], [b"GET", b"served"]]))
         assert received(peer, 14) == b"+OK\r\n$3\r\nyes\r\n"
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    """Return as soon as a condition holds; fail if it does not within the bound."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def connected_clients(node: NodeProcess) -> int:
@@ -256,13 +249,13 @@ def test_a_hundred_thousand_pipelined_commands_are_answered_in_order(node: NodeP
 
 
 def test_connections_that_are_reset_leave_nothing_behind(node: NodeProcess) -> None:
-    wait_until(lambda: connected_clients(node) == 0)
+    until(lambda: connected_clients(node) == 0)
     for half in [b"", b"*3\r\n$3\r\nSET\r\n", encode_command([b"GET", b"large"]) * 50] * 60:
         with node.connect() as peer:
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             if half:
                 peer.sendall(half)
-    wait_until(lambda: connected_clients(node) == 0)
+    until(lambda: connected_clients(node) == 0)
     assert_serves(node)
 
 
@@ -275,7 +268,7 @@ def test_one_client_too_many_is_told_so(tmp_path: Path) -> None:
         with node.connect() as third:
             assert received(third, 100) == b"-ERR max number of clients reached\r\n"
         peers[0].close()
-        wait_until(lambda: exchange(node.connect, [PING]) == PONG)
+        until(lambda: exchange(node.connect, [PING]) == PONG)
 
 
 def test_a_node_raises_its_limit_of_open_files_for_its_clients(tmp_path: Path) -> None:
@@ -326,7 +319,7 @@ def test_ten_thousand_idle_connections_cost_memory_but_no_service(tmp_path: Path
         with NodeProcess(tmp_path, "--maxclients", "10100") as node, ExitStack() as stack:
             before = node.resident_bytes
             peers = [stack.enter_context(node.connect()) for _ in range(count)]
-            wait_until(lambda: connected_clients(node) == count)
+            until(lambda: connected_clients(node) == count)
             assert_serves(node)
             assert (node.resident_bytes - before) / count < 16 * 1024
             for peer in peers[::100]:

@@ -18,11 +18,12 @@ from kvservice.migration import exporter, shard_targets
 from kvservice.state_machine.shard_plan import Plan
 from redan.backup.v1.backup_pb2 import ReadShardsRequest
 from redan.backup.v1.backup_pb2_grpc import BackupServiceStub
-from tests.harness.backups import endpoint_of, listed, redan, redan_running, until, until_said
+from tests.harness.backups import endpoint_of, listed, redan, redan_running, until_said
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import Writer
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
+from tests.harness.waiting import until
 from tests.kvservice.backup.test_s3 import s3, server  # noqa: F401 - fixtures
 from tests.kvservice.migration.servers import Node
 from tests.system.test_backups import known_backups

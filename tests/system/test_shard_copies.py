@@ -17,9 +17,10 @@ from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.migration.target import Target
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client import RedanError
-from tests.harness.backups import endpoint_of, listed, redan, redan_running, until, until_said
+from tests.harness.backups import endpoint_of, listed, redan, redan_running, until_said
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
+from tests.harness.waiting import until
 from tests.kvservice.migration.servers import LIBRARY, Node, redis_server
 
 KEYS = {b"key:%d" % number: b"%d" % number for number in range(300)}

@@ -9,11 +9,11 @@ import pytest
 import redis
 
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
-from tests.harness.backups import until
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.tls_nodes import tls_options
+from tests.harness.waiting import until
 from tests.system.test_vitals import alarms_of, metrics_of
 
 

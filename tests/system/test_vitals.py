@@ -17,6 +17,7 @@ from kvservice.cli.program import run_command
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.waiting import pauses
 from tests.released.programs import released_program
 
 
@@ -32,10 +33,9 @@ def asked(node, what):
 
 def answer_when(node, what, condition):
     """Return the first answer that meets a condition."""
-    deadline = time.monotonic() + TIMEOUT_S
+    pause = pauses(lambda: str(answer))
     while not condition(answer := asked(node, what)):
-        assert time.monotonic() < deadline, answer
-        time.sleep(0.1)
+        time.sleep(next(pause))
     return answer
 
 

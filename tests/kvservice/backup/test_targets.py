@@ -11,8 +11,9 @@ import pytest
 
 from kvservice.backup import archive
 from kvservice.backup.store import DirectoryStore
-from tests.harness.backups import back_up, listed, redan, redan_running, restored, until
+from tests.harness.backups import back_up, listed, redan, redan_running, restored
 from tests.harness.process import NodeProcess
+from tests.harness.waiting import until
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,9 @@ import pytest
 from kvservice.cli.program import run_command
 from kvservice.state_machine.tables.leases import LeaseTable
 from redan.kv.v1 import kv_pb2
+from tests.harness.async_waiting import until
 from tests.harness.process import ROOT
-from tests.kvservice.grpc.local_node import LocalNode, serving, until
+from tests.kvservice.grpc.local_node import LocalNode, serving
 
 KEPT_ONCE = ("--once",)
 

@@ -18,8 +18,8 @@ from kvservice.settings.sources import ConfigError
 from tests.harness.oracle import NEWER_SERVERS, VALKEY_9_1, Connection, Oracle, Server
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.resp2 import bulk_of, parts_of
+from tests.harness.waiting import until
 from tests.helm.charts import program
-from tests.security.doors import until
 
 DEBIAN = Path("/etc/redis/redis.conf")
 FILE = Path("redis.conf")

@@ -3,7 +3,6 @@
 import http.client
 import json
 import socket
-import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from kvservice.protocol.encoding import encode_commands, encode_resp2
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.waiting import until
 from tests.kvservice.grpc.http2_frames import (
     DATA,
     END_HEADERS,
@@ -87,13 +87,6 @@ def not_reading(stack, node, request, plane="resp"):
     return peer
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 def assert_reads(node, commands, replies):
     with node.connect() as peer, peer.makefile("rb") as stream:
         peer.sendall(encode_commands(commands))
@@ -120,7 +113,7 @@ def test_a_client_that_stops_reading_beyond_its_limit_is_closed(node):
             not_reading(stack, node, encode_commands(commands))
         within = not_reading(stack, node, b"MGET big big big big big\r\n")
         node.wait_for_events("client_too_slow", before + len(LARGE))
-        wait_until(lambda: len(client.client_list()) == 2)
+        until(lambda: len(client.client_list()) == 2)
         assert within.getsockname()[1] in [int(each["addr"].rpartition(":")[2]) for each in client.client_list()]
 
 
@@ -130,8 +123,8 @@ def test_long_replies_are_not_made_for_a_client_that_is_beyond_its_limit(node):
         calls = client.info("commandstats").get("cmdstat_lrange", {"calls": 0})["calls"]
         evicted = count_of(node, "buffers_full")
         not_reading(stack, node, b"LRANGE list 0 -1\r\n" * 150)
-        wait_until(lambda: client.info("commandstats").get("cmdstat_lrange", {"calls": 0})["calls"] > calls)
-        wait_until(lambda: len(client.client_list()) == 1)
+        until(lambda: client.info("commandstats").get("cmdstat_lrange", {"calls": 0})["calls"] > calls)
+        until(lambda: len(client.client_list()) == 1)
         assert count_of(node, "buffers_full") == evicted
 
 
@@ -205,9 +198,9 @@ def test_unread_answers_of_grpc_calls_share_the_budget_and_leave_it_with_their_c
         with ExitStack() as stack:
             for number in range(40):
                 not_reading(stack, grpc_node, NO_WINDOW + UNREAD_CALLS[kind], "grpc")
-                wait_until(lambda number=number: mgets() > before + number)
+                until(lambda number=number: mgets() > before + number)
             assert stub.Get(kv_pb2.GetRequest(key=b"big"), timeout=TIMEOUT_S).value == BIG
-        wait_until(is_served)
+        until(is_served)
         answers = stub.Pipeline(iter([BATCH] * 10), timeout=TIMEOUT_S)
         assert [len(answer.values[0].array.values) for answer in answers] == [3] * 10
 

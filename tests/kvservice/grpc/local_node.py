@@ -34,9 +34,11 @@ from replication.core.messages import Entry, HardState
 from replication.feature_level import NEWEST_LEVEL
 from replication.node import Node
 from replication.storage import LogEnd
+from tests.harness.async_waiting import until
+from tests.harness.waiting import TIMEOUT_S
 
 CLUSTER_ID = "c0ffee"
-WAIT_SECONDS = 60.0
+WAIT_SECONDS = TIMEOUT_S
 
 
 class MemoryLog:
@@ -162,13 +164,6 @@ async def serving(**settings: Any) -> AsyncIterator[tuple[LocalNode, Client]]:
             yield node, Client(channel)
     finally:
         await node.api.stop()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition, up to WAIT_SECONDS."""
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 class Failure:

@@ -24,7 +24,8 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.settings.config import MB
 from kvservice.state_machine.tables.shards import pack_slots
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving
 from tests.kvservice.state_machine import shard_entries
 
 Node = tuple[LocalNode, Client]

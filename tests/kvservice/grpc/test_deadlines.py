@@ -9,7 +9,8 @@ import pytest
 from kvservice.errors import DeadlinePassed
 from kvservice.grpc import session
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import LocalNode, failure_of, serving
 from tests.kvservice.grpc.test_pipeline import batch
 from tests.kvservice.grpc.test_read_modes import lose_leader
 

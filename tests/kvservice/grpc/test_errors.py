@@ -15,7 +15,8 @@ from kvservice import errors
 from kvservice.errors import Loading, NotAppliedError, OutcomeUnknownError, RedanError, RequestError, ShuttingDown
 from kvservice.grpc.status import DOMAIN, InvalidField, code_of, outcome_of, status_of, text_of
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes
 
 Node = tuple[LocalNode, Client]
 

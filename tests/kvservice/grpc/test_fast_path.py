@@ -16,7 +16,8 @@ from kvservice.grpc.front_server import is_built
 from kvservice.grpc.session import ApiSession
 from kvservice.settings.redis_names import change_redis_settings
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, unary_bytes, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, unary_bytes
 
 pytestmark = pytest.mark.skipif(not is_built(), reason="without the compiled front every call has its servicer")
 

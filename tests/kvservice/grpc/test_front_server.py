@@ -14,6 +14,7 @@ from kvservice.grpc import fast_path
 from kvservice.grpc.front_server import FrontServer, is_built
 from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
+from tests.harness.async_waiting import until
 from tests.kvservice.grpc.http2_frames import (
     ACK,
     DATA,
@@ -32,7 +33,7 @@ from tests.kvservice.grpc.http2_frames import (
     message,
     request_headers,
 )
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 needs_front = pytest.mark.skipif(not is_built(), reason="the front of gRPC is not compiled, or not wanted")

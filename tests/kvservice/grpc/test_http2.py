@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from kvservice.grpc.front_server import FrontServer, is_built
 from redan.kv.v1 import kv_pb2
+from tests.harness.async_waiting import until
 from tests.kvservice.grpc.http2_frames import (
     CONTINUATION,
     PREFACE,
@@ -24,7 +25,7 @@ from tests.kvservice.grpc.http2_frames import (
     message,
     request_headers,
 )
-from tests.kvservice.grpc.local_node import Client, LocalNode, serving, until
+from tests.kvservice.grpc.local_node import Client, LocalNode, serving
 
 pytestmark = pytest.mark.skipif(not is_built(), reason="the front of gRPC is not compiled, or not wanted")
 

@@ -12,7 +12,8 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.state_machine.tables.leases import LeaseTable
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 

@@ -11,7 +11,8 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 LONG = Duration(seconds=600)
 HEAD, TAIL = kv_pb2.LIST_END_HEAD, kv_pb2.LIST_END_TAIL

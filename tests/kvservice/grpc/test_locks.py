@@ -13,7 +13,8 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.state_machine.tables.leases import LeaseTable
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 from tests.kvservice.grpc.test_leases import lease_of
 
 Node = tuple[LocalNode, Client]

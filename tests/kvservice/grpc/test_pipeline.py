@@ -12,7 +12,8 @@ import pytest_asyncio
 from kvservice.errors import Loading
 from kvservice.grpc.pipeline import BATCH_BYTES, BATCHES_MAX
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 Call = grpc.aio.StreamStreamCall[kv_pb2.PipelineRequest, kv_pb2.PipelineResponse]

@@ -11,7 +11,8 @@ import pytest_asyncio
 from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS, DELETED_MAX, PAGE_BYTES_MAX
 from kvservice.keyspace.key_order import KeyOrderBuilder
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 MANY = AT_ONCE_KEYS + 2_000

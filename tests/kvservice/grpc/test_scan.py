@@ -13,7 +13,8 @@ from kvservice.grpc.scan import PAGE_BYTES, Page, ScanQuery
 from kvservice.grpc.session import ApiSession
 from redan.kv.v1 import kv_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 

@@ -21,7 +21,8 @@ from kvservice.grpc import server
 from kvservice.settings.values import HostPort
 from redan.kv.v1 import kv_pb2
 from redan.kv.v1.kv_pb2_grpc import KVServiceStub
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 SERVING = health_pb2.HealthCheckResponse.SERVING

@@ -13,7 +13,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-un
 from kvservice.grpc.front_server import is_built
 from kvservice.grpc.status import DOMAIN
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes
 
 Node = tuple[LocalNode, Client]
 IS_FRONT = [

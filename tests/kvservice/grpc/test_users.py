@@ -19,8 +19,9 @@ from kvservice.commands.internal.users import USER
 from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from redan.kv.v1 import kv_pb2
+from tests.harness.async_waiting import until
 from tests.kvservice.grpc.every_call import METHODS, RIGHT
-from tests.kvservice.grpc.local_node import WAIT_SECONDS, Client, Failure, LocalNode, serving, until
+from tests.kvservice.grpc.local_node import WAIT_SECONDS, Client, Failure, LocalNode, serving
 
 Node = tuple[LocalNode, Client]
 PING = kv_pb2.ExecuteRequest(args=[b"PING"])

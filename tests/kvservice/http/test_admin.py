@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, Counter
 from kvservice.http import admin
 from kvservice.http.admin import CONNECTIONS_MAX, SAMPLES_A_SLICE, AdminPlane
 from kvservice.settings.values import HostPort
-from tests.kvservice.grpc.local_node import until
+from tests.harness.async_waiting import until
 
 
 class Health:

@@ -8,9 +8,8 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,9 +22,10 @@ from redis.retry import Retry
 from kvservice.cli.program import run_command
 from kvservice.protocol.encoding import encode_command
 from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
+from tests.harness import waiting
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_SERVER
-from tests.harness.process import POLL_S, ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 PROGRAM = os.environ.get("SOURCE_SERVER", REDIS_SERVER)
 RECORDED = Path(__file__).parent / "recorded"
@@ -40,13 +40,7 @@ def logged(commands: str) -> bytes:
 
 def until(condition: Callable[[], object]) -> None:
     """Wait for a condition; a server that does not answer has not met it yet."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        with suppress(redis.ConnectionError):
-            if condition():
-                return
-        assert time.monotonic() < deadline
-        time.sleep(POLL_S)
+    waiting.until(condition, ignoring=(redis.ConnectionError,))
 
 
 class Server:

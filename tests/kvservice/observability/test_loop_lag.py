@@ -1,21 +1,10 @@
 """Lateness of the event loop."""
 
-import asyncio
-import time
-from collections.abc import Callable
-
 import pytest
 
 from kvservice.observability.latency_buckets import bucket_of
 from kvservice.observability.loop_lag import INTERVAL_SECONDS, LoopLag
-
-
-async def until(condition: Callable[[], bool], bound_seconds: float = 5.0) -> None:
-    """Wait for a condition with a bound."""
-    deadline = time.monotonic() + bound_seconds
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true"
-        await asyncio.sleep(0.005)
+from tests.harness.async_waiting import until
 
 
 async def test_a_stall_shows_as_one_sample_of_its_length(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,7 +20,8 @@ from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
 from replication.log_time import DOUBT_MS
 from replication.node import Node, no_crash
-from tests.harness.local_server import LocalServer, until
+from tests.harness.async_waiting import until
+from tests.harness.local_server import LocalServer
 
 HOUR_MS = 3_600_000
 

@@ -19,9 +19,8 @@ from kvservice.snapshots.reload import Reload
 from kvservice.state_machine.machine import Machine
 from persistence.snapshot import list_snapshots
 from replication.core.messages import Entry, EntryKind
+from tests.harness.async_waiting import until
 from tests.kvservice.snapshots.test_taking import SNAPSHOTS, Bench, content
-
-WAIT_SECONDS = 60.0
 
 
 class ReloadBench(Bench):
@@ -48,12 +47,6 @@ class ReloadBench(Bench):
         replies: list[Reply] = []
         self.reload.start().then(replies.append)
         return replies
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def test_the_keys_come_from_the_disk_and_nothing_written_meanwhile_is_missing() -> None:

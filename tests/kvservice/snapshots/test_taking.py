@@ -26,11 +26,13 @@ from persistence.snapshot import list_snapshots
 from persistence.wal import Wal, WalOptions
 from replication.core.messages import Entry, EntryKind
 from replication.storage import Storage
+from tests.harness.async_waiting import until
 from tests.harness.disk import FaultyDisk
+from tests.harness.waiting import TIMEOUT_S
 
 DATA = Path("/data")
 SNAPSHOTS = DATA / "snapshots"
-WAIT_SECONDS = 60.0
+WAIT_SECONDS = TIMEOUT_S
 
 
 class Bench:
@@ -85,12 +87,6 @@ class Bench:
     def indexes(self) -> list[int]:
         """Indexes of the snapshots on disk, the newest first."""
         return [file.last_index for file in list_snapshots(SNAPSHOTS, self.disk)]
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 def content(machine: Machine) -> list[list[tuple[bytes, object]]]:

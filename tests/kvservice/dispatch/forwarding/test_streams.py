@@ -15,7 +15,8 @@ from kvservice.errors import LeadershipLost
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from redan.raft.v1 import raft_pb2
 from replication.peer_link import LinkBroken
-from tests.harness.peer_nodes import PeerNode, until
+from tests.harness.async_waiting import until
+from tests.harness.peer_nodes import PeerNode
 from tests.harness.peer_transports import each_transport  # noqa: F401
 from tests.kvservice.fake_node import Bench, Peer, texts
 

@@ -1,0 +1,44 @@
+"""Waits for a condition in a thread. async_waiting.py does the same under asyncio."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final, TypeVar
+
+TIMEOUT_FACTOR: Final = float(os.environ.get("TEST_TIMEOUT_FACTOR", "1"))
+"""Lengthens the waits, for a slow machine."""
+TIMEOUT_S: Final = 60.0 * TIMEOUT_FACTOR
+"""Waits normally end within seconds, but can take this long on a busy machine."""
+POLL_S_MIN: Final = 0.01
+POLL_S_MAX: Final = 0.05
+
+Result = TypeVar("Result")
+Description = str | Callable[[], str]
+
+
+def pauses(what: Description, timeout_s: float = TIMEOUT_S) -> Iterator[float]:
+    """Yield the pause after each attempt, and raise TimeoutError when the time is up."""
+    began = time.monotonic()
+    while (waited_s := time.monotonic() - began) < timeout_s:
+        # Polling takes processor time from parallel tests, so the interval grows with the wait.
+        yield min(POLL_S_MIN + waited_s / 10, POLL_S_MAX)
+    raise TimeoutError(f"still waiting after {timeout_s:.0f} s: {what() if callable(what) else what}")
+
+
+def until(
+    condition: Callable[[], Result],
+    what: Description = "a condition",
+    *,
+    ignoring: tuple[type[Exception], ...] = (),
+    timeout_s: float = TIMEOUT_S,
+) -> Result:
+    """Return the first true result of a condition. An error of a type in ``ignoring`` counts as a false result."""
+    pause = pauses(what, timeout_s)
+    while True:
+        with suppress(*ignoring):
+            if result := condition():
+                return result
+        time.sleep(next(pause))
