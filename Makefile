@@ -35,7 +35,9 @@ CONVERSATIONS ?= 21
 # Duration of the nightly checker run, in minutes.
 MINUTES ?= 60
 # The nightly simulations: the first seed, the number of runs, and the simulated hours of each.
-SEED ?= 1000
+# The first seed is the date followed by four zeros, so that each night tries new ones.
+SEED ?= $(shell date -u +%y%m%d0000)
+SEED := $(SEED)
 RUNS ?= 1000
 HOURS ?= 0.1
 # Number of nightly simulations with three shards, which take much longer than those with one.
@@ -86,7 +88,7 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 10 minutes
+test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
 
 .PHONY: check-and-core
 check-and-core: install
@@ -297,8 +299,10 @@ nightly: ## Run test-all, then other platforms, all tests without compiled modul
 nightly-tests: tools debian-bench bench-tools
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 nightly-simulations: install
+	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
 nightly-shard-simulations: install
+	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(SHARD_RUNS) --hours $(HOURS) --shards 3
 nightly-planted-bugs: install
 	$(BIN)/python -m tests.simulation.planted_bugs

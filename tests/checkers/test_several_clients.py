@@ -50,6 +50,7 @@ def test_clients_of_a_single_node_cannot_tell_it_from_redis(tmp_path, seeds):
         converse(node, seeds)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("bug", "difference"),
     [

@@ -83,7 +83,8 @@ def ci_options(name: str) -> tuple[str, str]:
 
 def manifests(*options: str, helm: str = "helm4") -> list[Manifest]:
     """Return the objects that the chart renders to."""
-    return [found for found in yaml.safe_load_all(rendered(helm, *options)) if found is not None]
+    # The default loader, in Python, takes longer than Helm does.
+    return [found for found in yaml.load_all(rendered(helm, *options), yaml.CSafeLoader) if found is not None]
 
 
 def one(kind: str, *options: str, ends: str = "") -> Manifest:

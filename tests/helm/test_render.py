@@ -62,6 +62,7 @@ def test_every_object_fits_the_strict_schemas_of_kubernetes() -> None:
     assert f"{len(native) * len(KUBERNETES)} validated, 0 errors" in text
 
 
+@pytest.mark.nightly
 def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
     script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     wrong = [
@@ -85,6 +86,7 @@ def test_monitors_and_certificates_fit_the_schemas_of_their_operators() -> None:
     assert ran(program("node"), tool("validate_objects.js"), given=json.dumps(watched)) == (0, "")
 
 
+@pytest.mark.nightly
 def test_the_schemas_of_the_operator_find_a_wrong_type() -> None:
     tool("node_modules")
     wrong = [{"apiVersion": OPERATOR_API, "kind": "PodMonitor", "metadata": {"name": "x"}, "spec": {"selector": 1}}]

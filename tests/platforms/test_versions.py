@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.process import ROOT
+from tests.harness.quick_build import copy_generated_c, quick_compiler
 from tests.image.sources import source_files
 from tests.platforms.served import check_writes_survive_a_kill
 from tests.platforms.systems import NEWEST_PYTHON, Copy, conda_python
@@ -44,10 +45,8 @@ def test_the_newest_python_is_the_last_one_that_the_package_names():
 
 
 def test_all_modules_are_built_and_serve_on_the_newest_python(tmp_path):
-    # Optimizing would take most of the time.
-    compiler = tmp_path / "quick-gcc"
-    compiler.write_text('#!/bin/sh\nexec gcc "$@" -O0\n')
-    compiler.chmod(0o755)
+    compiler = quick_compiler(tmp_path)
+    copy_generated_c(tmp_path / "sources")
     copy = installed(tmp_path, NEWEST_PYTHON, ["--constraint", str(ROOT / "requirements.lock")], CC=str(compiler))
     shutil.copy(ROOT / "compiled_modules.py", tmp_path)
     for action in ("require", "load"):
@@ -55,6 +54,7 @@ def test_all_modules_are_built_and_serve_on_the_newest_python(tmp_path):
     check_node(copy, "compiled")
 
 
+@pytest.mark.nightly
 def test_a_node_serves_with_the_lowest_allowed_dependencies(tmp_path):
     lowest = [requirement.replace(">=", "==") for requirement in PROJECT["dependencies"]]
     assert all("==" in requirement for requirement in lowest)

@@ -263,6 +263,7 @@ def test_with_the_settings_of_the_page_no_client_loses_or_repeats_a_write_when_t
         assert client.unknown_error.partition(": ")[0] == rows[client.library.removesuffix("-6")].error, client.name
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_with_the_settings_of_the_page_clients_leave_a_leader_whose_machine_is_gone(tmp_path: Path) -> None:
@@ -271,6 +272,7 @@ def test_with_the_settings_of_the_page_clients_leave_a_leader_whose_machine_is_g
         assert fail_over(cluster, clients, silently=True) == set()
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.root
 @pytest.mark.usefixtures("_installed")
@@ -303,6 +305,7 @@ def test_clients_leave_a_leader_that_is_cut_off_from_its_peers(tmp_path: Path, c
             assert direct.mget(acknowledged) == [client.results[key].encode() for key in acknowledged], client.name
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_cluster_clients_find_the_next_leader(tmp_path: Path) -> None:
@@ -310,6 +313,7 @@ def test_cluster_clients_find_the_next_leader(tmp_path: Path) -> None:
         assert fail_over(cluster, clients) <= {"Lettuce-6/cluster"}  # The page warns that 6.6 repeats writes.
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 @pytest.mark.usefixtures("_installed")
 def test_the_standalone_client_of_glide_cannot_fail_over_between_addresses(tmp_path: Path) -> None:
@@ -331,6 +335,7 @@ echo var_export($client->get('key'), true), ' ', $client->incr('key'), ' ', $cli
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.tools
 def test_predis_reads_and_writes_through_the_sentinel_port(tmp_path: Path) -> None:
     if not Path("/usr/share/php/Predis").exists():

@@ -59,7 +59,7 @@ def addresses_of(cluster: ClusterProcesses) -> dict[str, str]:
     return {name: node.peer_address for name, node in cluster.nodes.items()}
 
 
-@pytest.mark.parametrize("release", [None, RELEASE], ids=["today", RELEASE])
+@pytest.mark.parametrize("release", [None, pytest.param(RELEASE, marks=pytest.mark.nightly)], ids=["today", RELEASE])
 def test_copies_of_a_running_cluster_say_what_to_do_and_the_original_loses_nothing(
     tmp_path: Path, staging: ClusterProcesses, release: str | None
 ) -> None:
@@ -128,6 +128,7 @@ def test_a_copy_does_not_take_the_place_of_an_original_that_is_down_or_paused(
         assert addresses_in_the_log(cluster) == addresses_of(cluster)
 
 
+@pytest.mark.nightly
 def test_members_refuse_a_copy_that_runs_a_release_and_asks_nobody(tmp_path: Path, staging: ClusterProcesses) -> None:
     cluster = ClusterProcesses(tmp_path, 3)
     # While one member runs the release, the cluster stays at a feature level that the copy can read.

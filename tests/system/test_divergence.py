@@ -316,7 +316,7 @@ def test_of_two_voters_neither_is_repaired_by_itself_and_a_learner_follows_the_c
         assert values_at(cluster, b"key") == {b"6"}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_cluster_of_the_last_release_with_a_wrong_majority_is_upgraded_and_takes_the_state_of_the_minority(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():

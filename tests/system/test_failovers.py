@@ -103,6 +103,7 @@ def go_through_cut_links(name: str, cluster: NamespaceCluster | RelayCluster) ->
         trial.conclude(ROUNDS * IN_A_ROUND[name])
 
 
+@pytest.mark.nightly
 def test_five_nodes_outlive_two_at_a_time_and_change_their_members_meanwhile(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 5, *SMALL)
     random = Random(SEED)
@@ -122,6 +123,7 @@ def test_five_nodes_outlive_two_at_a_time_and_change_their_members_meanwhile(tmp
         trial.conclude(ROUNDS * IN_A_ROUND["five"])
 
 
+@pytest.mark.nightly
 @pytest.mark.root
 @needs_namespaces
 def test_five_nodes_outlive_a_leader_with_a_minority_and_faults_that_begin_and_end_at_any_time(tmp_path: Path) -> None:
@@ -177,6 +179,7 @@ class OneRedis:
 needs_redis = pytest.mark.skipif(REDIS_SERVER is None, reason="needs redis-server")
 
 
+@pytest.mark.nightly
 @needs_redis
 def test_a_server_that_keeps_everything_is_found_right() -> None:
     with Oracle() as oracle, Load("right", lambda: [OneRedis(oracle)], SEED) as load:
@@ -186,6 +189,7 @@ def test_a_server_that_keeps_everything_is_found_right() -> None:
     assert load.acknowledged >= 300
 
 
+@pytest.mark.nightly
 @needs_redis
 def test_a_server_that_forgets_is_found_wrong_and_the_history_is_kept() -> None:
     with Oracle() as oracle, Load("forgets", lambda: [OneRedis(oracle)], SEED) as load:
@@ -197,6 +201,7 @@ def test_a_server_that_forgets_is_found_wrong_and_the_history_is_kept() -> None:
     assert (KEPT / path).stat().st_size > 0
 
 
+@pytest.mark.nightly
 @needs_redis
 def test_one_stale_answer_of_a_second_server_is_found_wrong() -> None:
     with Oracle() as oracle, Oracle() as stale, Load("stale", lambda: [OneRedis(oracle)], SEED) as load:

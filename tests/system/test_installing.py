@@ -23,6 +23,8 @@ from typing import Final
 import pytest
 import redis
 
+from tests.harness.quick_build import copy_generated_c, quick_compiler
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 WHEELS: Final = ROOT / "build" / "wheels"
 NOBODY: Final = 65534
@@ -142,15 +144,14 @@ def newcomer() -> Iterator[Newcomer]:
     home = Path(tempfile.mkdtemp(prefix="redan-newcomer-"))
     try:
         shutil.copytree(wheels, home / "wheels")
-        # These tests are about installing. Optimizing would take most of their time.
-        (home / "quick-gcc").write_text('#!/bin/sh\nexec gcc "$@" -O0\n')
-        (home / "quick-gcc").chmod(0o755)
+        quick_compiler(home)
         found = Newcomer(home)
         listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         for name in subprocess.check_output(listed, cwd=ROOT, text=True).split("\0"):
             if name and (ROOT / name).is_file():
                 (found.clone / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, found.clone / name)
+        copy_generated_c(found.clone)
         if found.user is not None:
             subprocess.run(["chown", "-R", str(found.user), str(home)], check=True)
         author = ["-c", "user.name=newcomer", "-c", "user.email="]

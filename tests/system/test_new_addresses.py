@@ -93,6 +93,7 @@ def test_nodes_with_new_addresses_serve_whatever_is_cached_for_their_names(tmp_p
     assert pods.has_own_addresses()
 
 
+@pytest.mark.nightly
 def test_a_node_of_a_release_is_found_at_its_new_address(pods: Pods) -> None:
     def launch_release(ip: str) -> None:
         released_program("b11048f").is_run_by(pods.make("n3", ip))

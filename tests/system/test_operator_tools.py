@@ -46,6 +46,7 @@ def before_and_after_a_failover(cluster, leader):
     yield 2
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(EXPORTER is None, reason="prometheus-redis-exporter is not installed")
 def test_the_exporter_for_prometheus_reads_figures_and_the_length_of_a_queue(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -58,6 +59,7 @@ def test_the_exporter_for_prometheus_reads_figures_and_the_length_of_a_queue(tmp
                 assert wanted <= set(web.get("/metrics").text.splitlines())
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not COMMANDER.exists(), reason="make user-tools installs redis-commander")
 def test_redis_commander_lists_shows_and_changes_keys(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:

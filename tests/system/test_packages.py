@@ -109,22 +109,26 @@ def test_redis_py_django_and_limits_lose_nothing_when_a_leader_dies(tmp_path: Pa
     work_through_a_failover(tmp_path, str(PYTHON), *programs)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_workers_on_a_stream_do_every_entry_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("stream_workers.py",))
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_celery_dramatiq_and_huey_do_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     programs = [("job_queues.py", package) for package in ("celery", "dramatiq", "huey")]
     work_through_a_failover(tmp_path, str(PYTHON), *programs)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_rq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("job_queues.py", "rq"), rounds=MANY_ROUNDS)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON_OF_ARQ.exists(), reason="make user-tools installs arq")
 def test_arq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON_OF_ARQ), ("job_queues.py", "arq"), rounds=MANY_ROUNDS)
@@ -141,32 +145,38 @@ def test_bullmq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("node") or "node", ("job_queues.mjs",), rounds=MANY_ROUNDS)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_caches_in_clients_subscribers_and_celery_events_hear_all_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, str(PYTHON), ("messages.py",))
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
 def test_socket_io_reaches_the_clients_of_all_its_servers_when_a_leader_dies(tmp_path: Path) -> None:
     programs = ("socket_servers.mjs", "channels"), ("socket_servers.mjs", "shards")
     work_through_a_failover(tmp_path, which("node") or "node", *programs)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(which("sidekiq") is None, reason="sidekiq is not installed")
 def test_sidekiq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, "ruby", ("job_queues.rb",), rounds=MANY_ROUNDS)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not JARS.exists(), reason="make user-tools installs the packages for Java")
 def test_spring_session_hears_once_that_a_session_has_expired_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("java") or "java", ("SpringSessions.java",))
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_the_locks_of_huey_expire_when_a_leader_dies(tmp_path: Path) -> None:
     assert {"hsetnx", "hexpire"} <= work_through_a_failover(tmp_path, str(PYTHON), ("huey_locks.py",))
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not JARS_OF_REDISSON.exists(), reason="make user-tools installs the packages for Java")
 def test_the_entries_of_a_redisson_cache_expire_or_stay_when_a_leader_dies(tmp_path: Path) -> None:
     ran = work_through_a_failover(tmp_path, which("java") or "java", ("RedissonCaches.java",))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.process import readyz
 from tests.released.programs import TODAY, released_program
@@ -55,6 +57,7 @@ def test_a_removed_node_stays_out_until_it_is_added_and_then_votes_again_with_it
         assert node.client().get("meanwhile") == b"1"
 
 
+@pytest.mark.nightly
 def test_a_learner_is_ready_under_an_old_leader_and_is_promoted_by_a_new_one(tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 2)
     for node in cluster.nodes.values():

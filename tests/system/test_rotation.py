@@ -127,6 +127,7 @@ def test_the_secret_and_tls_are_turned_on_and_off_under_writes(tmp_path):
         assert [missing(node, written) for node in cluster.running()] == [[], [], []]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_secret", [False, True])
 def test_the_upgrade_from_a_release_can_be_the_first_step(tmp_path, has_secret):
     old = {"cluster_secret": OLD_SECRET} if has_secret else {}

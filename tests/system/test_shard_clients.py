@@ -163,6 +163,7 @@ def test_no_client_sees_an_error_while_shards_are_added_and_removed(tmp_path):
         assert contents(node, released) == released
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(
     not (which("node") and (PACKAGES / "node_modules").exists()), reason="make user-tools installs BullMQ"
 )

@@ -186,6 +186,7 @@ def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, 
         assert "no_majority" in {line["alarm"] for line in node.wait_for_events("alarm_ended")}
 
 
+@pytest.mark.nightly
 def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
     old = released_program("7aa5e95")
     cluster = ClusterProcesses(tmp_path, 3)
