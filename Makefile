@@ -96,7 +96,7 @@ check-and-core: install
 
 # Collects the tests once to write their .pyc files, so that the pytest workers do not all compile them at once.
 .venv/.collected: | install
-	$(BIN)/python -m pytest --collect-only >/dev/null || true
+	$(BIN)/python -m pytest --collect-only --part=basic $(WITHOUT_CORE) >/dev/null || true
 	@touch $@
 
 .PHONY: pytest-basic

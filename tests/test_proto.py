@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.raft.v1 import raft_pb2
@@ -16,6 +18,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PROTO = ROOT / "proto"
 
 
+@pytest.mark.nightly
 def test_the_check_notices_stale_missing_and_superfluous_code(tmp_path: Path) -> None:
     copy = tmp_path / "proto"
     shutil.copytree(PROTO, copy)

@@ -63,8 +63,10 @@ def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: st
 @pytest.mark.parametrize(
     ("job", "names"), [("server", ["marked", "other"]), ("deployment", ["in_folder"]), ("clients", ["framework"])]
 )
-def test_each_other_test_is_in_one_job(job: str, names: list[str], tmp_path: Path) -> None:
+def test_each_other_test_runs_and_is_timed_in_one_job(job: str, names: list[str], tmp_path: Path) -> None:
     assert outcomes(tmp_path, job, "1") == dict.fromkeys(names, "PASSED")
+    durations = (tmp_path / "build" / "durations" / f"{job}.tsv").read_text()
+    assert sorted(re.findall(r"^[\d.]+\t[\d.]+\t.*::test_(\w+)$", durations, re.MULTILINE)) == names
 
 
 def test_ci_runs_every_job_and_refuses_an_unknown_one() -> None:

@@ -33,7 +33,6 @@ from tests.image.sources import ROOT, digest
 
 BUILT: Final = ROOT / "build" / "image"
 WAIT_SECONDS_MAX: Final = 2 * TIMEOUT_S
-POLL_SECONDS: Final = 0.05
 _KERNEL_MOUNTS: Final = (
     ("/proc", "proc", ()),
     ("/dev", "tmpfs", ("nosuid", "strictatime", "mode=755", "size=65536k")),

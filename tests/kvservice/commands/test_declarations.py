@@ -27,8 +27,6 @@ from tests.kvservice.commands.declared_keys import (
 )
 from tests.simulation.planted_in_shards import rewritten
 
-pytestmark = pytest.mark.slow
-
 CALLS = 8
 WITHOUT_DECLARED_KEYS = {*OF_ALL_KEYS, "swapdb"}
 

@@ -109,6 +109,7 @@ def test_every_data_command_has_a_strategy() -> None:
     assert named == set(EVERY_COMMAND) | SLOW
 
 
+@pytest.mark.nightly
 def test_a_planted_difference_is_found(oracle: Oracle) -> None:
     """The comparison itself is tested: a reply, an error text, a value and an encoding that differ."""
     for hidden, said in (

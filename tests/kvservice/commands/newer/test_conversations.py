@@ -74,6 +74,7 @@ def test_every_new_command_and_option_succeeds_in_the_recordings_in_both_protoco
         assert sorted(wanted - successes(conversations)) == [], f"in RESP{protocol}; extend the generator and {RECORD}"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("way", WAYS)
 def test_a_planted_difference_is_found(way: str) -> None:
     right = [

@@ -181,6 +181,7 @@ def test_random_conversations_with_batches_and_calls_mixed(first_seed: int) -> N
             raise AssertionError(f"seed {seed}: {error}") from error
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("appends_in_batches")
 @pytest.mark.parametrize(
     "bug",
