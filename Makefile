@@ -239,8 +239,8 @@ test-security: clients ## Test TLS, ACL users and secrets, with stock clients an
 
 .PHONY: test-sanitizers
 test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
-	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not slow and not tools and not root and not nightly' -k 'not lupa and not fallback' \
-		$(SANITIZED_TESTS) $(PYTEST_ARGS)
+	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not tools and not root and not nightly' \
+		-k 'not lupa and not fallback and not takes_all_memory_is_stopped' $(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz

@@ -5,12 +5,14 @@ A test run tries the same examples each time, so that it fails by what was chang
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 import sys
 from pathlib import Path
 
 import pytest
+import typer.main
 from hypothesis import given, settings, strategies
 
 # Tests start hundreds of nodes. Where the environment forbids byte code, each would compile for seconds.
@@ -19,6 +21,9 @@ sys.dont_write_bytecode = False
 
 # Tests run the redis-server and redis-cli that `make install` has pinned, whichever others are installed.
 os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/bin'}{os.pathsep}{os.environ['PATH']}"
+
+# Typer builds the parsers of all commands at each call, which takes 0.1 s. Tests run many commands in one process.
+typer.main.get_command = functools.cache(typer.main.get_command)
 
 settings.register_profile("new-examples", deadline=None)
 settings.register_profile("same-examples", deadline=None, derandomize=True)

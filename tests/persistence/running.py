@@ -3,7 +3,6 @@
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from time import monotonic
 from typing import Final, TypeVar
 
 import uvloop
@@ -76,12 +75,3 @@ class Reports:
         with self._changed:
             self.failures.append(error)
             self._changed.notify_all()
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait for something that nobody reports."""
-    deadline = monotonic() + WAIT_SECONDS
-    waiting = threading.Event()
-    while not condition():
-        assert monotonic() < deadline, "it did not happen in time"
-        waiting.wait(0.002)

@@ -16,6 +16,7 @@ from persistence.segment import FrameReader, list_segments, read_header
 from persistence.segment_preparer import SegmentPreparer
 from persistence.wal import Wal
 from tests.harness.disk import FaultyDisk
+from tests.harness.waiting import until
 from tests.persistence.logs import (
     DIRECTORY,
     SALT,
@@ -27,7 +28,7 @@ from tests.persistence.logs import (
     segment_paths,
     write_each,
 )
-from tests.persistence.running import WAIT_SECONDS, Reports, wait_until
+from tests.persistence.running import WAIT_SECONDS, Reports
 
 
 def append_each(wal: Wal, reports: Reports, indexes: range) -> None:
@@ -120,7 +121,7 @@ def test_with_fsync_interval_a_sync_follows_within_the_interval(
     disk, wal = started(options)
     reports.append(wal, [entry(1)], 1)
     reports.wait_for_token(1)
-    wait_until(lambda: read_back(disk.after_power_cut(), options) == [entry(1)])
+    until(lambda: read_back(disk.after_power_cut(), options) == [entry(1)])
 
 
 def test_with_fsync_interval_a_busy_log_is_synced_as_well(
@@ -156,7 +157,7 @@ def test_an_idle_log_covers_its_last_frame_once(
     for index in (1, 2):
         reports.append(wal, [entry(index)], index)
         reports.wait_for_token(index)
-        wait_until(lambda: kinds_on(disk, segment_paths(disk)[0])[-1] >= CONTROL_KIND_MIN)
+        until(lambda: kinds_on(disk, segment_paths(disk)[0])[-1] >= CONTROL_KIND_MIN)
     assert wal._commits is not None
     assert wal._commits._timer is None, "nothing happens until the next append"
     [path] = segment_paths(disk)
@@ -209,7 +210,7 @@ def test_the_next_segment_is_prepared_before_it_is_needed(
     disk, wal = started()
     reports.append(wal, [entry(1, 20_000)], 1)
     reports.wait_for_token(1)
-    wait_until(lambda: any(path.suffix == ".next" for path in disk.files()))
+    until(lambda: any(path.suffix == ".next" for path in disk.files()))
     reports.close(wal)
     assert [path.suffix for path in disk.files()] == [".wal"], "what nobody took is removed"
 
@@ -282,7 +283,7 @@ def test_purge_runs_beside_the_writer(started: Callable[..., tuple[FaultyDisk, W
             reports.wait_for_token(index)
             wal.purge(index - 20)
     reports.wait_for_token(399)
-    wait_until(lambda: wal.first_index > 200)
+    until(lambda: wal.first_index > 200)
     reports.close(wal)
     records = read_back(disk.after_power_cut())
     assert records[0].index <= 330
@@ -329,7 +330,7 @@ def test_a_segment_requested_after_the_background_thread_failed_is_an_error_and_
     preparer = SegmentPreparer(DIRECTORY, disk, failures.append)
     preparer.start(2)
     preparer.submit(lambda: disk.unlink(DIRECTORY / "none"))
-    wait_until(lambda: bool(failures))
+    until(lambda: bool(failures))
     preparer.request(2, 64 * 1024)
     with pytest.raises(DiskFailed, match="unlink failed"):
         preparer.take(2, 64 * 1024)
