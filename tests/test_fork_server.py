@@ -13,10 +13,16 @@ from tests.harness import fork_server
 from tests.harness.process import NodeProcess
 
 
-@pytest.mark.parametrize("name", ["PYTHONPATH", "LD_PRELOAD", "REDAN_COMPILED", "TEST_FORK_NODES"])
+@pytest.mark.parametrize("name", ["PYTHONPATH", "LD_PRELOAD", "TEST_FORK_NODES"])
 def test_a_variable_that_affects_the_interpreter_needs_a_new_one(name):
-    usual = os.environ.get(name)
-    assert not fork_server.can_fork({**os.environ, name: "yes" if name == "REDAN_COMPILED" and usual == "no" else "no"})
+    assert not fork_server.can_fork({**os.environ, name: "no"})
+
+
+def test_a_forked_node_can_run_without_compiled_modules(tmp_path: Path):
+    node = NodeProcess(tmp_path)
+    node.environment["REDAN_COMPILED"] = "no"
+    with node, node.client() as client:
+        assert client.info("server")["redan_hot_path"] == "python"
 
 
 def test_nodes_have_their_own_settings_ids_and_exit_codes(tmp_path: Path):

@@ -22,7 +22,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from itertools import cycle
 from pathlib import Path
 from typing import Final
@@ -47,8 +49,7 @@ _NAMESPACE: Final = _network_namespace()
 
 def _read_at_import(environment: dict[str, str]) -> dict[str, str]:
     """Return the environment variables that are read at startup or on import, so cannot be set after a fork."""
-    kept = {name: value for name, value in environment.items() if name.startswith(EARLY_VARIABLES)}
-    return kept | {"REDAN_COMPILED": environment.get("REDAN_COMPILED", "yes")}
+    return {name: value for name, value in environment.items() if name.startswith(EARLY_VARIABLES)}
 
 
 def can_fork(environment: dict[str, str]) -> bool:
@@ -63,7 +64,8 @@ class ForkedNode:
 
     def __init__(self, arguments: list[str], environment: dict[str, str], log_path: Path) -> None:
         with _lock:
-            self.pid = next(_servers).fork([arguments, environment, str(log_path.absolute())])
+            server = next(_servers(environment.get("REDAN_COMPILED", "yes")))
+            self.pid = server.fork([arguments, environment, str(log_path.absolute())])
         self.returncode: int | None = None
         self._reaping = threading.Lock()
 
@@ -95,13 +97,14 @@ class ForkedNode:
 class _Server:
     """A process that runs ``_serve``; it starts at the first request."""
 
-    def __init__(self) -> None:
+    def __init__(self, compiled: str) -> None:
+        self._environment = _ENVIRONMENT | {"REDAN_COMPILED": compiled}
         self._process: subprocess.Popen[str] | None = None
 
     def fork(self, request: list[object]) -> int:
         if self._process is None or self._process.poll() is not None:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-            self._process = subprocess.Popen([sys.executable, "-m", __name__], cwd=ROOT, env=_ENVIRONMENT, **pipes)
+            self._process = subprocess.Popen([sys.executable, "-m", __name__], cwd=ROOT, env=self._environment, **pipes)
             atexit.register(self._process.communicate)
         # The node is double-forked. As a subreaper, this process becomes its parent when the middle process exits.
         prctl = ctypes.CDLL(None).prctl
@@ -119,7 +122,12 @@ class _Server:
 
 
 _lock: Final = threading.Lock()
-_servers: Final = cycle([_Server() for _ in range(SERVERS)])
+
+
+@cache
+def _servers(compiled: str) -> Iterator[_Server]:
+    """Return the fork servers for one value of REDAN_COMPILED, which decides what they import."""
+    return cycle([_Server(compiled) for _ in range(SERVERS)])
 
 
 def _serve() -> list | None:

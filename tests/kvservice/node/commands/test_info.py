@@ -12,6 +12,7 @@ from kvservice.node.info_fields import FIGURES
 from kvservice.node.info_sample import TTL_SAMPLES, average_ttl_ms, human_size
 from kvservice.observability.stats import PeerTraffic
 from kvservice.settings.config import Config
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
 from tests.harness.server_plane import Caller, FakeNode
@@ -110,7 +111,7 @@ def test_raft_tells_where_the_log_is() -> None:
         "raft_voters": "n1",
         "raft_learners": "",
         "raft_quarantined": "0",
-        "redan_feature_level": "4",
+        "redan_feature_level": str(NEWEST_LEVEL),
         "raft_cluster_settings": "",
         "raft_read_mode": "linearizable",
         "raft_requests_remembered": "0",

@@ -22,6 +22,7 @@ from kvservice.state_machine.tables import registry
 from kvservice.state_machine.tables.registry import FeatureLevel, TableFormat, register
 from persistence.errors import DataDirIncompatible
 from persistence.snapshot import SnapshotWriter
+from persistence.snapshot_format import FORMAT_VERSION
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.disk import FaultyDisk
 
@@ -124,7 +125,7 @@ def test_a_snapshot_without_tables_is_to_the_byte_that_of_the_released_version()
         content.update(chunk)
     assert content.hexdigest() == released
     assert meta_of(ours).format_version == 2
-    assert meta_of(machine_with(notes=1)).format_version == 5
+    assert meta_of(machine_with(notes=1)).format_version == FORMAT_VERSION
 
 
 def test_machines_whose_tables_differ_are_told_apart_within_a_second_of_writes() -> None:
