@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 from tests.harness.process import ROOT
+from tests.image.sources import source_files
 
 DAY_S = 24 * 3600
 
@@ -28,6 +29,10 @@ def quick_compiler(folder: Path) -> Path:
 
 def copy_generated_c(sources: Path) -> None:
     """Give a copy of the sources the C files that Cython wrote for `make install`. They suit every Python."""
+    installed = ROOT / ".venv" / ".program"
+    changed_at = max((ROOT / path).stat().st_mtime for path in source_files() if Path(path).match("*.p[xy][dix]"))
+    if not installed.exists() or installed.stat().st_mtime < changed_at:
+        return
     for file in (ROOT / "build" / "cython").rglob("*.c"):
         copy = sources / file.relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)
