@@ -56,6 +56,7 @@ def sources(*suffixes: str) -> Iterator[tuple[str, str]]:
             yield name, path.read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_python_code_calls_a_command_in_one_place() -> None:
     found = {f"{name}:{place}" for name, text in sources(".py") for place in uses(ast.parse(text))}
     assert found - WRAPPERS == {"state_machine/machine.py:Machine.call"}

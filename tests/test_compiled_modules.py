@@ -63,6 +63,7 @@ def test_without_a_compiler_one_line_names_the_packages_and_a_release_build_fail
     assert "must have all compiled modules" in compiled_modules.main("require")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_with_a_toolchain")
 def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_path):
     (tmp_path / "lua.h").write_text("#define LUA_VERSION_NUM 504\n")
@@ -73,6 +74,7 @@ def test_another_version_of_lua_leaves_out_only_the_lua_host(monkeypatch, tmp_pa
     assert LUA_HOST in plan.notice()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_with_a_toolchain")
 def test_lua_is_found_by_pkg_config_under_the_name_of_another_distribution(monkeypatch, tmp_path):
     flags = [f"-I{tmp_path}", *make_plan().flags[LUA_HOST]]

@@ -57,6 +57,7 @@ def writes(source: str, fields: str = f"{LIVE}|{DETACHED}") -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_only_the_interface_writes_to_a_database() -> None:
     sources = {
         str(path.relative_to(PACKAGE)): path.read_text(encoding="utf-8")

@@ -56,6 +56,7 @@ def test_clients_that_share_a_connection_get_their_own_replies(name: str, redis:
         assert int(client.info(b"stats")["total_connections_received"]) - before < 10
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("cc"), reason="cc is not installed")
 def test_three_distant_nodes_with_slow_disks_serve_a_load() -> None:
     with deployed("redan", 3, ["--election-timeout-ms", "3000"], has_delays=True) as deployment:

@@ -49,6 +49,7 @@ MARKED_PATHS: Final = {
         "tests/kvservice/migration/test_import_live.py",
         "tests/kvservice/process/test_value_limit.py",
         "tests/kvservice/state_machine/test_snapshot_equivalence.py",
+        "tests/released/test_data_directories.py",
         "tests/security/test_secrets.py",
         "tests/security/test_tls.py",
         "tests/security/test_user_files.py",
@@ -62,9 +63,6 @@ MAIN_SYSTEM_TESTS: Final = (
     "tests/system/test_any_node_serves.py",
     "tests/system/test_cluster.py",
     "tests/system/test_durability.py",
-    "tests/system/test_grpc.py",
-    "tests/system/test_pipelines_with_scripts.py",
-    "tests/system/test_without_linux.py",
 )
 """The files of tests/system that `make test` runs."""
 

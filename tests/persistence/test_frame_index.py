@@ -58,6 +58,7 @@ def test_a_log_of_an_earlier_run_learns_its_places_by_being_read_once() -> None:
         assert from_index - records[0] < 2 * STEP_BYTES // ENTRY_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_replaced_tails_are_never_missed(seed: int) -> None:
     rng = random.Random(seed)

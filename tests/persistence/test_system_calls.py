@@ -132,6 +132,7 @@ def entries_in(directory: Path) -> int:
     return report.last_index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sync", ["one call", "two calls"])
 @pytest.mark.parametrize("plan", ["short", "interrupted"])
 def test_a_call_that_was_cut_short_or_interrupted_goes_on(
@@ -141,6 +142,7 @@ def test_a_call_that_was_cut_short_or_interrupted_goes_on(
     assert entries_in(tmp_path / "wal") == 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plan", "sync"),
     [

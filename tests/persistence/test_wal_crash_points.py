@@ -87,6 +87,7 @@ def survivors(disk: FaultyDisk, seed: int) -> Iterator[FaultyDisk]:
     yield disk.after_power_cut(drawn, disk.names_pending)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("options", [SMALL, INTERVAL], ids=lambda options: options.fsync)
 def test_a_power_cut_at_every_call_loses_nothing_that_was_acknowledged(options: WalOptions, after: bool) -> None:
@@ -101,6 +102,7 @@ def test_a_power_cut_at_every_call_loses_nothing_that_was_acknowledged(options: 
             life.check(survivor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("errno", [EIO, ENOSPC, EROFS])
 def test_every_call_that_fails_stops_the_log_and_what_was_acknowledged_is_there_later(errno: int) -> None:
     life = Life()

@@ -78,6 +78,7 @@ def test_a_cut_log_goes_on_where_it_ends() -> None:
     assert read_back(cut.after_power_cut()) == [*FULL[:2], entry(3), entry(4)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bit", range(8))
 def test_a_bit_flipped_in_any_byte_of_a_small_log_is_damage_or_a_tear_of_the_last_frame(bit: int) -> None:
     records = [entry(1), entry(2, 37), entry(3, 100)]
@@ -115,6 +116,7 @@ def test_a_bit_flipped_in_any_byte_of_a_covered_log_is_damage(end: str) -> None:
             assert kept_prefix(flipped, records) == 3
 
 
+@pytest.mark.slow
 def test_a_bit_flipped_in_any_of_several_segments_never_drops_a_record_in_silence() -> None:
     records = [entry(index, 700) for index in range(1, 250)]
     disk = log_of(*records)
@@ -137,6 +139,7 @@ def test_a_bit_flipped_in_any_of_several_segments_never_drops_a_record_in_silenc
     assert refused > 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 700, 2300])
 def test_of_the_last_batch_any_subset_of_sectors_may_reach_the_disk(size: int) -> None:
     """The power fails while a batch is written: it is there whole or not at all, and what was acknowledged is there."""

@@ -45,6 +45,7 @@ asyncio.run(run())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
 def test_a_killed_writer_leaves_every_reported_batch_and_no_half_one(fsync: str, twin: str, tmp_path: Path) -> None:
     root = Path(__file__).resolve().parents[2]

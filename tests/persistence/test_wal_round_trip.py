@@ -70,6 +70,7 @@ def test_an_append_without_records_writes_nothing_and_reports_its_token() -> Non
     assert len(disk.calls) == calls
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.lists(st.lists(RECORDS, max_size=4), min_size=1, max_size=4), max_size=12), st.data())
 def test_any_records_come_back_in_order_over_any_restarts(
@@ -130,6 +131,7 @@ def test_every_frame_size_around_the_end_of_a_segment_fits() -> None:
         assert read_back(disk) == records
 
 
+@pytest.mark.slow
 def test_a_large_batch_is_split_between_appends_and_not_inside_one() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk, WalOptions())

@@ -35,9 +35,7 @@ PEER_PORTS: Final = (17401, 17402, 17403)
 
 each_archive_of_one = pytest.mark.parametrize("archive", archives(1), ids=label)
 each_archive_of_three = pytest.mark.parametrize("archive", archives(3), ids=label)
-with_and_without_compiled_modules = pytest.mark.parametrize(
-    "compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)]
-)
+with_and_without_compiled_modules = pytest.mark.parametrize("compiled", ["yes", "no"])
 
 
 @pytest.fixture

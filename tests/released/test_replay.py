@@ -88,6 +88,7 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
         assert ours == theirs, entry
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
 def test_the_new_options_of_older_commands_give_the_replies_and_digests_of_the_release(commit, level):
     """A node of the release logs any option, and the reply to a call with a request id is part of the state."""

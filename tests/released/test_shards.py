@@ -34,6 +34,7 @@ def check_keys(node: NodeProcess) -> None:
         assert client.dbsize() == 2 * KEYS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("archive", having("two-shards-killed.tgz"), ids=label)
 def test_shards_that_were_killed_in_a_move_finish_it(archive: Path, compiled: str, tmp_path: Path) -> None:
@@ -56,6 +57,7 @@ def test_shards_that_were_killed_in_a_move_finish_it(archive: Path, compiled: st
         check_keys(home)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archive", having("backup-of-shards.tgz"), ids=label)
 def test_a_backup_of_shards_restores_each_key_once(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)

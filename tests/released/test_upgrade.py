@@ -69,6 +69,7 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
     cluster.until(lambda: refusal in node.log_path.read_text(), "the old program to say why it is refused")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL])
 def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path):
     node = NodeProcess(tmp_path).start()

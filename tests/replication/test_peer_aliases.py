@@ -158,6 +158,7 @@ async def test_an_address_outside_the_own_domain_has_no_alias(names: Names, host
     assert (await ALIASES.find(f"{host}:7401", WAIT_SECONDS), names.asked) == ("", [])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("valid_for", [f"DNS:{NAME}", "DNS:*.pods.test", f"DNS:{ALIAS},IP:{HERE},DNS:n3.pods.test"])
 async def test_the_certificate_is_verified_for_the_peers_own_name(tmp_path: Path, names: Names, valid_for: str) -> None:

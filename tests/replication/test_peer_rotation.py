@@ -29,6 +29,7 @@ def secret_of(letters):
     return letters.strip("-") and ClusterSecret(*letters.strip("-"), is_optional="-" in letters)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 async def test_nodes_work_together_only_if_they_share_a_secret_or_one_needs_none_and_the_other_has_none(tmp_path):
     for own, theirs in product(("-", "a", "b", "ab", "ba", "bc", "a-", "c-"), repeat=2):
@@ -48,6 +49,7 @@ def pems(tmp_path_factory):
     return [certificate(folder, name, authority(folder, f"{name}-ca")) for name in ("old", "new")]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 async def test_each_step_to_a_new_authority_works_with_the_next_and_with_no_later_one(tmp_path, pems):
     old, new = pems

@@ -76,6 +76,7 @@ def append(payload: bytes, index: int = 100) -> AppendEntries:
     return AppendEntries(3, index - 1, 3, 98, [Entry(3, index, EntryKind.COMMANDS, 1000, payload)], 7)
 
 
+@pytest.mark.slow
 @PAIRS
 @pytest.mark.parametrize("secret", ["", SECRET], ids=["no secret", "secret"])
 async def test_every_call_works(tmp_path: Path, client: bool, server: bool, tls: PeerTls | None, secret: str) -> None:
@@ -108,6 +109,7 @@ async def test_a_refusal_arrives_with_its_text(tmp_path: Path, client: bool, ser
         assert n1.peers.links["n2"].problem == "FAILED_PRECONDITION: n1 belongs to cluster c1, and n2 to größer %41"
 
 
+@pytest.mark.slow
 @PAIRS
 async def test_messages_of_any_size_pass_a_small_window_both_ways(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None
@@ -128,6 +130,7 @@ async def test_messages_of_any_size_pass_a_small_window_both_ways(
             assert await stream.read() == raft_pb2.ForwardResponse(replies=[raft_pb2.ForwardReply(replies=payload)])
 
 
+@pytest.mark.slow
 @PAIRS
 async def test_an_entry_of_several_windows_arrives(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None

@@ -231,6 +231,7 @@ asyncio.run(main())
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 async def test_the_loss_of_a_killed_process_is_known_from_its_connection_and_waits_for_no_ping(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT / 'proto'}"}
     # A ping would tell later than the test waits.

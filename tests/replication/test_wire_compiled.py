@@ -65,6 +65,7 @@ def test_a_long_append_with_the_largest_numbers_gives_the_same_bytes():
     assert compiled.decode(raw) == messages
 
 
+@pytest.mark.slow
 def test_damaged_bytes_are_accepted_only_if_protobuf_reads_the_same_messages_from_them():
     random = Random(2)
     accepted = 0

@@ -58,6 +58,7 @@ def some_command(rng: random.Random, specs) -> list[bytes]:
     return [spec.name.encode(), *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - 1)]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", RULES)
 async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)
@@ -73,6 +74,7 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
     writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", RULES)
 async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)
@@ -88,6 +90,7 @@ async def test_a_command_of_a_script_is_refused_exactly_when_the_rules_say_so(no
     writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [*RULES, "~* +@all -multi", "~* +@all -exec"])
 async def test_a_transaction_runs_only_if_the_rules_allow_all_of_it(node: LocalServer, rules: str) -> None:
     rng = random.Random(rules)

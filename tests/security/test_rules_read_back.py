@@ -41,6 +41,7 @@ def state_of(user):
     return user.flags, user.passwords, selectors
 
 
+@pytest.mark.slow
 def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_file(tmp_path):
     parts = [b"(", b")", b"~", b"%R~", b"%W~", b"&", b"*", b"a", b" ", b"\n", b"+get", b"-get", b"+select|", b"+@all"]
     rng, taken = random.Random(1), {}

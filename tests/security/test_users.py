@@ -155,6 +155,7 @@ def test_a_right_that_is_taken_away_ends_the_fast_path_too(ours: Connection, nod
         assert theirs.send([command.split()])[0].startswith(b"-NOPERM ")
 
 
+@pytest.mark.slow
 def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Connection, node: NodeProcess) -> None:
     ours.send([b"ACL SETUSER nothing on >word ~* &*".split()])
     headers = {"authorization": "Basic " + b64encode(b"nothing:word").decode()}
@@ -178,6 +179,7 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
     assert not any(TABLE.named(name.encode()).is_write for name in others)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
 @pytest.mark.parametrize("patterns", [b"%R~*", b"%W~*", b"~a %R~b", b"~b %W~a"])
 def test_every_command_needs_the_access_to_its_keys_that_it_needs_in_redis(ours: Connection, patterns: bytes) -> None:

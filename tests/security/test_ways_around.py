@@ -116,6 +116,7 @@ def test_a_lease_gives_no_way_to_the_keys_of_others(stub):
         assert [call.future(request, TIMEOUT_S, AS_ANN).code() for call, request in calls_about(key)] == [code] * 3
 
 
+@pytest.mark.slow
 def test_a_database_other_than_0_needs_select_on_every_port(admin, node, stub):
     def first(stream):
         try:

@@ -31,6 +31,7 @@ def test_three_nodes_form_a_cluster_and_each_serves(tmp_path: Path) -> None:
         assert all(member.resp_address and member.grpc_address for member in states[0].members)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_was_stopped_as_a_whole_comes_back_with_everything(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("kept", "yes")
@@ -82,6 +83,7 @@ def test_a_leader_that_stops_in_order_hands_over_first(tmp_path: Path) -> None:
         assert client.set("after", 1)
 
 
+@pytest.mark.slow
 def test_a_node_whose_disk_is_gone_comes_back_quarantined_and_catches_up(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(100)
@@ -99,6 +101,7 @@ def test_a_node_whose_disk_is_gone_comes_back_quarantined_and_catches_up(tmp_pat
             assert missing(node, keys) == []
 
 
+@pytest.mark.slow
 def test_a_node_joins_gets_a_vote_and_another_is_removed(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster["n1"].client().set("before", 1)
@@ -135,6 +138,7 @@ def _peer(cluster: ClusterProcesses, name: str) -> Any:
     return next(peer for peer in cluster.leader().status().peers if peer.name == name)
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_moved_aside_and_repaired_from_the_others(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(200)
@@ -159,6 +163,7 @@ def _flip(node: ClusterNode) -> None:
     segment.write_bytes(content)
 
 
+@pytest.mark.slow
 def test_a_follower_far_behind_gets_a_snapshot_and_goes_on(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         leader, behind = cluster.leader(), cluster.followers()[0]
@@ -190,6 +195,7 @@ def test_one_node_grows_to_three(tmp_path: Path) -> None:
         assert cluster.leader().client().get("early") == b"1"
 
 
+@pytest.mark.slow
 def test_the_survivor_of_a_lost_majority_becomes_a_cluster_of_one(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
         writer.wait_for(100)
@@ -213,6 +219,7 @@ def test_the_survivor_of_a_lost_majority_becomes_a_cluster_of_one(tmp_path: Path
         assert cluster.leader().client().get("alone") == b"1"
 
 
+@pytest.mark.slow
 def test_a_node_that_was_not_heard_of_is_refused_and_says_what_to_do(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         members = ",".join(f"{node.name}={node.peer_address}" for node in cluster.nodes.values())
@@ -253,6 +260,7 @@ def test_a_founder_that_starts_late_begins_like_the_others(tmp_path: Path) -> No
         assert late.client().get("k") == b"1"
 
 
+@pytest.mark.slow
 def test_a_node_that_has_lost_its_disk_comes_back_with_a_clock_behind_its_last_start(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         node = cluster.followers()[0]

@@ -49,6 +49,7 @@ def test_every_fsync_mode_survives_the_end_of_the_process(tmp_path: Path, fsync:
             assert client.incr("sum") == 4951
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill"])
 def test_databases_encodings_and_deadlines_come_back_as_they_were(tmp_path: Path, how: str) -> None:
     """By snapshot after a clean stop, by the log after a kill: both must give the same."""
@@ -170,6 +171,7 @@ class Writer(threading.Thread):
                     return
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [("--snapshot-every-bytes", "2mb", "--snapshot-every-seconds", "0"), ("--snapshot-every-seconds", "1")],

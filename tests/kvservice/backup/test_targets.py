@@ -56,6 +56,7 @@ def cut(path: Path) -> None:
     os.truncate(path, path.stat().st_size // 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", [flip, cut, Path.unlink])
 def test_verify_finds_harm_to_any_one_file(target: Path, harm: Callable[[Path], None]) -> None:
     assert len(files_of(target)) >= 9
@@ -139,6 +140,7 @@ def test_a_restore_overwrites_nothing(original: Path, new: Path) -> None:
     assert (new / "META").read_bytes() == before
 
 
+@pytest.mark.slow
 def test_no_node_starts_on_a_restore_that_was_killed_and_the_next_restore_finishes(
     target: Path, original: Path, new: Path
 ) -> None:

@@ -84,6 +84,7 @@ def in_shell(shell: str, script: str, home: Path) -> str:
     return subprocess.check_output([program(shell), "-c", script], env=environment, text=True, timeout=100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [

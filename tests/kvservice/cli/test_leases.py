@@ -100,6 +100,7 @@ def test_usage_is_refused_before_anybody_is_asked(
     assert capsys.readouterr().err
 
 
+@pytest.mark.slow
 async def test_a_command_runs_while_the_lock_is_held_and_its_exit_code_is_passed_on(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -118,6 +119,7 @@ async def test_a_command_runs_while_the_lock_is_held_and_its_exit_code_is_passed
         assert holder(node) == 0
 
 
+@pytest.mark.slow
 async def test_a_lease_is_kept_alive_until_told_to_stop_or_until_it_has_ended(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -145,6 +147,7 @@ async def test_what_cannot_be_started_is_said_and_the_lock_is_free_again(capsys:
         assert holder(node) == 0
 
 
+@pytest.mark.slow
 async def test_without_a_command_the_lock_is_held_until_told_to_stop(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, _):
         terminal = Terminal(node, capsys)

@@ -189,6 +189,7 @@ def test_bad_usage_of_serve_is_one_line_and_exit_code_2(
     assert capsys.readouterr().err == f"redan: {problem}\n"
 
 
+@pytest.mark.slow
 def test_the_program_itself_ends_with_the_same_exit_codes() -> None:
     assert run_program("serve", "--fsync", "never").returncode == 2
     assert run_program("nonsense").returncode == 2
@@ -203,6 +204,7 @@ def test_help_of_serve_names_every_setting() -> None:
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 
 
+@pytest.mark.slow
 def test_a_server_starts_without_the_libraries_of_the_command_line() -> None:
     code = """
 import sys

@@ -16,6 +16,7 @@ from tests.kvservice.commands.stream_calls import STREAMS
 CALLS = {"lists": LISTS, "streams": STREAMS} | {f"newer {name}": family.REDIS for name, family in FAMILIES.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("kind", CALLS)
 def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, seed: int) -> None:

@@ -77,6 +77,7 @@ def comparison(oracle: Oracle) -> Comparison:
     return Comparison(ours, oracle, prepare)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", sorted(FAMILIES))
 def test_we_answer_as_redis_does(comparison: Comparison, family: str) -> None:
     @settings(max_examples=CONVERSATIONS[family] * TIMES, print_blob=True, suppress_health_check=list(HealthCheck))
@@ -87,6 +88,7 @@ def test_we_answer_as_redis_does(comparison: Comparison, family: str) -> None:
     hold()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(ARGUMENTS))
 def test_each_command_alone_answers_as_redis_does(comparison: Comparison, name: str) -> None:
     @settings(max_examples=15, print_blob=True, suppress_health_check=list(HealthCheck))

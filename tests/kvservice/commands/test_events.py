@@ -79,6 +79,7 @@ def test_a_story_of_all_commands_is_told_as_a_real_server_tells_it(listener: Lis
         assert is_same(ours, theirs), (args, ours, theirs)
 
 
+@pytest.mark.slow
 def test_generated_calls_are_told_as_a_real_server_tells_them(listener: Listener) -> None:
     hearing = Hearing()
     hearing.taken()
@@ -112,6 +113,7 @@ ABOUT_DELIVERIES = ("xreadgroup", "xack", "xclaim", "xautoclaim")
 """Redis tells nobody which consumer has which entry."""
 
 
+@pytest.mark.slow
 def test_no_write_command_changes_a_key_in_silence() -> None:
     hearing, rng = Hearing(""), Random(1)
     hearing.apply([WATCH])

@@ -133,6 +133,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
     return due
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_commands_do_what_their_twins_do(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
@@ -183,6 +184,7 @@ def test_a_member_that_a_small_set_has_converts_it_if_no_set_may_be_small() -> N
         assert (world.say("SADD s a"), world.say("OBJECT ENCODING s")) == (0, b"hashtable")
 
 
+@pytest.mark.slow
 def test_very_many_keys_of_one_deadline_are_renewed_as_the_twins_do() -> None:
     worlds = InProcess(TABLE), InProcess(TWINS)
     for world in worlds:

@@ -25,6 +25,7 @@ CHANGE_UNTOLD_IN_REDIS = {"xsetid", "pfdebug"}
 WATCH = b"n1/1/1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(set(WRITES) - CHANGE_UNTOLD_IN_REDIS))
 def test_a_write_breaks_a_watch_as_on_a_real_server(oracle, name):
     kinds = STORES_BY_GROUP.get(TABLE.named(name.encode()).group, [*STORES])

@@ -63,6 +63,7 @@ def is_queued(call: Call) -> bool:
     return spec.arity_min <= len(call) <= (3 if spec.name in ("zrank", "zrevrank") else spec.arity_max)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inside", [InTransactions, InScripts])
 def test_collections_are_answered_as_by_redis(inside: Callable[[Send], Conversation]) -> None:
     if REDIS_SERVER is None:

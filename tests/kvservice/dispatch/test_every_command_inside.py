@@ -73,6 +73,7 @@ def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
     return peer.taken()[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
 def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
     name = spec.name.partition("|")[0]

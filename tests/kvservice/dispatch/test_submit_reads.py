@@ -282,6 +282,7 @@ class Conversation:
         return f"SET p{self.peer.id} {self._number}"
 
 
+@pytest.mark.slow
 def test_random_conversations_over_rounds_and_entries_are_answered_in_order() -> None:
     for seed in range(80):
         rng = random.Random(seed)

@@ -122,6 +122,7 @@ async def test_clients_have_the_replies_of_their_own_commands_in_order(
     await asyncio.gather(*[converse(node, number, plain_share=plain_share, protocol=protocol) for number in range(8)])
 
 
+@pytest.mark.slow
 async def test_the_log_says_what_groups_have_done(node: LocalServer) -> None:
     _, writer = await node.connect()
     replica = node.server.replica

@@ -122,6 +122,7 @@ def counted(node):
     return {spec.name: (each.calls, each.failed) for spec, each in stats.items() if each.calls and spec.is_data}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(5)], (5, 2), (6, 2)])
 def test_random_traffic_leaves_the_same_log_replies_and_digest(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
@@ -157,6 +158,7 @@ def run_scripts(node, seed):
         yield node.bench.node.log[-3:], [each.taken() for each in clients]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_random_scripts_leave_the_same_log_and_replies(make_node, seed):
     front, python = make_node(has_front=True), make_node(has_front=False)

@@ -99,6 +99,7 @@ def test_broken_streams_are_read_as_redis_reads_them(oracle: Oracle, stream: byt
     check(oracle, stream)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(stream=STREAMS)
 def test_random_streams_are_read_as_redis_reads_them(oracle: Oracle, stream: bytes) -> None:

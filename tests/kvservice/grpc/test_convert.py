@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -42,6 +43,7 @@ def read_back(encoded: bytes) -> list[kv_pb2.Value]:
     return list(kv_pb2.PipelineResponse.FromString(encoded).values)
 
 
+@pytest.mark.slow
 @given(st.lists(replies, max_size=20))
 def test_the_wire_format_by_hand_is_that_of_the_generated_code(batch: list[Reply]) -> None:
     assert read_back(encode_values(batch, LIMIT)) == [to_value(reply) for reply in batch]
@@ -52,6 +54,7 @@ def test_lengths_around_every_change_of_their_encoding_are_right() -> None:
     assert [value.bulk for value in read_back(encode_values(batch, LIMIT))] == batch
 
 
+@pytest.mark.slow
 @given(st.lists(replies, min_size=1, max_size=10))
 def test_the_size_is_never_much_too_little(batch: list[Reply]) -> None:
     assert to_value(batch).ByteSize() <= size_of(batch) + 64

@@ -69,6 +69,7 @@ async def test_what_is_right_is_answered_with_the_header_of_the_node(node: Node)
         assert header.index > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", METHODS)
 async def test_a_wrong_field_is_refused_by_its_name(node: Node, name: str) -> None:
     _, client = node

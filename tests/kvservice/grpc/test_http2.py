@@ -161,6 +161,7 @@ async def send_and_look(node: LocalNode, sent: bytes, cuts: list[int]) -> None:
     assert (front.held_bytes, node.api.gate.request_bytes) == (0, 0)
 
 
+@pytest.mark.slow
 def test_no_bytes_disturb_others_or_leave_anything_behind(running: tuple[asyncio.Runner, LocalNode]) -> None:
     runner, node = running
 

@@ -140,6 +140,7 @@ async def test_an_id_that_is_too_long_is_refused_by_name(node: Node) -> None:
         await call.read()
 
 
+@pytest.mark.slow
 async def test_no_call_may_name_what_the_log_stores(node: Node) -> None:
     _, client = node
     table = node[0].replica.table

@@ -153,6 +153,7 @@ async def test_a_stream_that_broke_is_resumed_where_it_was(node: Node) -> None:
     assert sorted(keys) == sorted(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_front", [True, False])
 async def test_a_stream_reads_on_only_as_fast_as_its_client(is_front: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[int] = []

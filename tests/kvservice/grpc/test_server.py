@@ -232,6 +232,7 @@ async def buf_curl(node: LocalNode, *arguments: str) -> str:
     return out.decode()
 
 
+@pytest.mark.slow
 @needs_buf
 @pytest.mark.parametrize("protocol", ["grpc-v1", "grpc-v1alpha"])
 async def test_a_tool_without_the_sources_finds_and_calls_everything(node: Node, protocol: str) -> None:

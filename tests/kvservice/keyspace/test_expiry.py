@@ -77,6 +77,7 @@ def test_the_index_is_bounded_however_often_a_key_is_renewed(step_ms: int) -> No
     assert drain(db, START_MS + DAY_MS) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [b"key:%d", b"{one slot}%d"])
 @pytest.mark.parametrize("spread_ms", [1, 20_000])
 def test_the_work_of_a_slice_does_not_depend_on_the_number_of_keys(name: bytes, spread_ms: int) -> None:

@@ -29,6 +29,7 @@ def assert_same(table, plain, rng):
     assert table.count_due(now_ms) == len(due)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 70, 300, 3000])
 def test_random_changes_agree_with_a_dict(kind, names, monkeypatch):
     monkeypatch.setattr(expiry_times, "SEARCHED_KEYS_MAX", 100)
@@ -95,6 +96,7 @@ def test_a_large_table_finds_a_due_key_without_a_search_in_python(kind):
     assert steps_of(lambda: table.due(1, 10)) < 100
 
 
+@pytest.mark.slow
 def test_the_size_of_an_expiry_time(kind, monkeypatch):
     monkeypatch.setattr("kvservice.keyspace.database.ExpiryTimes", kind)
 

@@ -53,6 +53,7 @@ def some_commands(rng: Random) -> list[Args]:
     return known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
     rng = Random(seed)

@@ -68,6 +68,7 @@ def test_dicts_are_measured_in_time_although_the_number_of_keys_is_the_same(ours
     assert meter.overhead_bytes == spread > 1.5 * few
 
 
+@pytest.mark.slow
 def test_dicts_that_have_lost_most_of_their_keys_give_memory_back(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     for number in range(100_000):

@@ -163,6 +163,7 @@ def random_bit_command(rng):
     )
 
 
+@pytest.mark.slow
 def test_bits_at_the_borders_of_pages_are_the_same():
     pair, rng, met = Pair(), Random(3), 0
     for step in range(1500):

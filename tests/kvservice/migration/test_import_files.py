@@ -30,6 +30,7 @@ def expected(name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "answer"),
     [
@@ -102,6 +103,7 @@ def test_every_kind_of_export_keeps_the_deadlines_of_fields(
     assert node.content() == wanted
 
 
+@pytest.mark.slow
 def test_collections_larger_than_a_value_may_be_go_in_and_out(node: Node, source: Server, tmp_path: Path) -> None:
     fill = """for i = 1, 8000 do local text = redis.sha1hex(i)
         redis.call('RPUSH', 'list', text) redis.call('SADD', 'set', text) redis.call('HSET', 'hash', text, i)

@@ -68,6 +68,7 @@ def test_a_redis_replica_is_refused_and_keeps_its_data(node, source, tmp_path):
     assert source("GET own") == "1"
 
 
+@pytest.mark.slow
 def test_migrate_from_a_redis_cluster_moves_its_keys(node, tmp_path):
     with redis_server(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_ports(1)[0])) as source:
         source("CLUSTER ADDSLOTSRANGE 0 16383")

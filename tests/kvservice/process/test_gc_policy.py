@@ -38,6 +38,7 @@ def settled() -> Iterator[None]:
     gc.freeze()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("running", [0, 50, 1000])
 def test_what_calls_leave_is_collected_some_thousand_at_a_time(running: int) -> None:
     calls: deque[Call] = deque(maxlen=running)

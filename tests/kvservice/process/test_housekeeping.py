@@ -331,6 +331,7 @@ def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkey
     assert limits[-1] < EXPIRE_KEYS // 50
 
 
+@pytest.mark.slow
 def test_the_removal_of_keys_keeps_up_with_a_client_that_writes_more_in_each_turn(ticker: Ticker) -> None:
     bench, backlogs = ticker.bench, []
     upkeep, peer, turns = KeyUpkeep(bench.replica), bench.peer(), []

@@ -153,6 +153,7 @@ def test_a_double_prints_as_redis_prints_it(value: float, text: bytes) -> None:
 PIECES = strategies.sampled_from([1, 7, payload.PIECE_BYTES])
 
 
+@pytest.mark.slow
 @given(COMMANDS, PIECES)
 def test_commands_are_encoded_canonically_and_read_back(commands: list[list[bytes]], piece_bytes: int) -> None:
     encoded = encode_commands(commands)
@@ -168,6 +169,7 @@ def test_long_commands_are_encoded_as_short_ones_are() -> None:
     assert decode_commands(b"") == []
 
 
+@pytest.mark.slow
 @given(COMMANDS, PIECES, strategies.data())
 def test_stored_commands_that_were_cut_do_not_read_back(
     commands: list[list[bytes]], piece_bytes: int, data: strategies.DataObject

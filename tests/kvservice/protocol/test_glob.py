@@ -77,6 +77,7 @@ def test_a_subscription_may_have_any_number_of_stars_as_in_released_versions() -
     assert index.matching(b"a" * 1001)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     pattern=st.lists(st.sampled_from([bytes((byte,)) for byte in ALPHABET] + [b"*", b"?", b"[", b"[^"]), max_size=9),

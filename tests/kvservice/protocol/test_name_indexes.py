@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ def test_the_prefixes_of_a_name_are_found(prefixes, name):
     assert index.lengths == sorted(set(map(len, plain)))
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     st.lists(texts(b"aab**?[]^-\\", 6) | texts(b"a*", 2), max_size=30), st.lists(texts(b"aaabb*]\\", 4), max_size=10)

@@ -35,6 +35,7 @@ def parsed(pieces: list[bytes], limits: Limits = LIMITS) -> tuple[list[list[byte
     return commands, None
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(STREAMS, strategies.lists(strategies.integers(0, 200), max_size=4))
 @example(b"*1\r\n$4\r\nPINGXX*1\r\n+OK\r\n", [])
@@ -58,6 +59,7 @@ def test_any_bytes_in_any_cut_read_as_the_walker_reads_them(stream: bytes, offse
     assert parsed(cut(stream, range(len(stream)))) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fragment", FRAGMENTS)
 def test_a_fragment_anywhere_reads_as_the_walker_reads_it(fragment: bytes) -> None:
     for before in (b"", GET, GET + b"*2\r\n", GET + b"*2\r\n$3\r\nGETxx"):
@@ -111,6 +113,7 @@ def test_each_way_of_reading_is_taken_where_it_should_be() -> None:
         assert parser.partial_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [b"a=b", b"a=b\r\n", b"", b"\r\n+", b">" * 70])
 def test_a_changed_byte_among_commands_of_one_shape_reads_as_the_walker_reads_it(text: bytes) -> None:
     stream = encode_commands([[b"SET", b"k=%d" % number, text] for number in range(9)])
@@ -208,6 +211,7 @@ def test_a_long_value_in_pieces_is_read_whole() -> None:
     assert parsed(cut(stream, range(0, len(stream), 65_536)), Limits()) == ([[b"SET", b"key", value]], None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stream", [b"*1048576\r\n", b"*99999\r\n" * 9, b"*1000000000\r\n", b"*1\r\n$16777216\r\n", b"*9\r\n" * 2000]
 )
@@ -224,6 +228,7 @@ def test_headers_that_lie_take_little_memory_for_long(stream: bytes) -> None:
     assert peak < 16 << 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stream",
     [

@@ -77,6 +77,7 @@ def same(left: Reply, right: Reply) -> bool:
     return left == right and repr(left) == repr(right)
 
 
+@pytest.mark.slow
 @given(st.lists(replies, max_size=6))
 def test_every_reply_comes_back_as_it_went(values: list[Reply]) -> None:
     got = decode_replies(encode_replies(values))
@@ -167,6 +168,7 @@ def test_damage_is_named(encoded: bytes) -> None:
         decode_replies(encoded)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wrap", "levels_max"),
     [

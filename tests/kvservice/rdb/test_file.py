@@ -141,6 +141,7 @@ def test_a_list_that_compresses_well_is_cut_by_its_real_size() -> None:
     assert len(read_file(content)) >= 8
 
 
+@pytest.mark.slow
 def test_compiled_code_and_python_find_the_same_keys_in_any_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(records: bytes) -> object:
         try:

@@ -163,6 +163,7 @@ def outcome(read: Callable[..., object], *args: object) -> object:
         return None
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(elements=st.lists(texts, min_size=1, max_size=6), at=st.integers(0, 500), byte=st.integers(0, 255))
 def test_both_twins_read_and_write_the_same(elements: list[bytes], at: int, byte: int) -> None:

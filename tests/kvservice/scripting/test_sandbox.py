@@ -191,6 +191,7 @@ def test_nothing_that_a_script_does_is_there_for_the_next(engine: Engine) -> Non
     assert not [reply for reply in after if reply == b"mine"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", NEVER_END, ids=itertools.count())
 def test_whatever_never_ends_pauses_and_can_be_killed(engine: Engine, source: str) -> None:
     begun, replies = [], []

@@ -72,6 +72,7 @@ return table.concat({
 """
 
 
+@pytest.mark.slow
 def test_patterns_match_as_those_of_lua_do(engines, monkeypatch):
     sources = dict(engine_module._sources())
     assert b"STEPS_MAX = 1e6" in sources[b"lupa_patterns"]
@@ -194,6 +195,7 @@ return {all(ok, value), try(function() return (cjson.encode(value)) end), cmsgpa
 """
 
 
+@pytest.mark.slow
 def test_compiled_codecs_agree_with_those_in_lua(engines):
     rng = random.Random(2)
     decoded = 0
@@ -211,6 +213,7 @@ def test_compiled_codecs_agree_with_those_in_lua(engines):
     assert decoded > 400
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [
@@ -282,6 +285,7 @@ def test_bit_operations_agree(engines):
         assert dict(zip(calls, compiled, strict=False)) == dict(zip(calls, in_lua, strict=False))
 
 
+@pytest.mark.slow
 def test_structures_agree(engines):
     rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
@@ -302,6 +306,7 @@ def test_structures_agree(engines):
     assert packed_count > 1500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100, 3000])
 def test_long_strings_that_differ_in_a_few_bytes_have_different_hashes(size):
     """`pairs` lists keys that share a hash in the reverse of the order in which they were added."""
@@ -316,6 +321,7 @@ def test_long_strings_that_differ_in_a_few_bytes_have_different_hashes(size):
     assert compiled < 15 < 25 < stock
 
 
+@pytest.mark.slow
 def test_long_strings_stay_unique_while_garbage_is_collected():
     source = """
         local kept, padding = {}, ('x'):rep(ARGV[1])

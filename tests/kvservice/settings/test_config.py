@@ -305,6 +305,7 @@ def test_every_setting_is_documented_and_its_default_is_lawful() -> None:
         assert getattr(load_config({setting.field: text}, {}).config, setting.field) == setting.default, setting.field
 
 
+@pytest.mark.slow
 @example({"initial_cluster": "0\n0"})
 @given(st.dictionaries(st.sampled_from(sorted(SETTINGS)), texts(20)))
 def test_any_text_as_a_value_loads_or_raises_config_error_and_nothing_else(flags: dict[str, str]) -> None:

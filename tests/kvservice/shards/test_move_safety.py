@@ -121,6 +121,7 @@ def test_a_relayed_transaction_in_a_database_that_the_owner_lacks_is_refused():
     assert network.home.say("GET a") == [None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_whatever_random_commands_have_built_arrives_unchanged(seed):
     source, target = (Machine(TABLE, 3, Random) for _ in range(2))

@@ -64,6 +64,7 @@ class Lagging(Cluster):
         return early + client(seconds=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", ["no plan", "one shard", "two shards"])
 @pytest.mark.parametrize(
     ("lines", "replies"),

@@ -49,6 +49,7 @@ class ReloadBench(Bench):
         return replies
 
 
+@pytest.mark.slow
 async def test_the_keys_come_from_the_disk_and_nothing_written_meanwhile_is_missing() -> None:
     bench = ReloadBench()
     for number in range(1500):

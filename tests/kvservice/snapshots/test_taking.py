@@ -97,6 +97,7 @@ def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
     ]
 
 
+@pytest.mark.slow
 async def test_a_snapshot_holds_the_moment_it_was_asked_for_whatever_is_written_meanwhile() -> None:
     bench = Bench()
     for number in range(3000):

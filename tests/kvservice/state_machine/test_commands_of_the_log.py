@@ -36,6 +36,7 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
     return encode_resp3(replies), machine.digests.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EVERY_COMMAND)
 def test_a_command_does_the_same_from_the_log(name: str) -> None:
     assert outcome(name, tuple) == outcome(name, list)

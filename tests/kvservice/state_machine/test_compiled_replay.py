@@ -50,6 +50,7 @@ def compare(called, compiled, stamp_ms, commands):
     assert replayed(compiled, stamp_ms, commands) == expected, commands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("level", "seed"), [(OLDEST_LEVEL, 0), (2, 1), *[(NEWEST_LEVEL, seed) for seed in range(3)]])
 def test_random_entries_replay_as_their_commands_run(level, seed):
     called, compiled = at_level(level), at_level(level)

@@ -54,6 +54,7 @@ def test_the_same_key_of_another_database_is_another_value() -> None:
     assert len({digest_of([one, same]), digest_of([one, one]), digest_of([one]), digest_of([same])}) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("value_class", "items"), ITEMS, ids=lambda each: getattr(each, "__name__", ""))
 def test_a_walk_in_small_steps_finds_what_one_in_large_steps_finds(
     value_class: type[Collection], items: list[Any]

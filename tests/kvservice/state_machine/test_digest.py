@@ -98,6 +98,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digest, "ROTATION_ENTRIES", 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_nodes_agree_however_they_came_by_their_state(seed: int, small_bounds: None) -> None:
     rng = random.Random(seed)

@@ -161,6 +161,7 @@ BESIDE_SCRIPTS = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_draft_changes_nothing_and_its_entry_has_the_effect_of_its_writes(seed):
     assert any(name.startswith("redone") for name in run_seed(seed))

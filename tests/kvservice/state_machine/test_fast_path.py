@@ -70,6 +70,7 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("way", ["replay", "set_all"])
 def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way: str) -> None:
@@ -99,6 +100,7 @@ def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way
     assert len(ours.large_slots) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_twin(seed: int) -> None:
     rng = random.Random(seed)

@@ -43,6 +43,7 @@ def states_after(entries):
         yield [(keys_of(each.databases[0]), each.digests.value, each.tables.digest) for each in machines]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize(("wait", "fill"), WAITS)
 def test_a_script_that_writes_to_awaited_keys_in_any_order_leaves_equal_states(wait, fill, write):

@@ -113,6 +113,7 @@ def assert_followers_agree(bench):
         assert machine.digests.value == bench.machine.digests.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", KEYED, ids=lambda spec: spec.name)
 def test_a_command_with_a_foreign_key_is_refused_on_every_path(bench, spec):
     before, peer = state_of(bench.machine), trusted(bench)
@@ -148,6 +149,7 @@ def some_input(rng, specs):
     return [command()] if rng.random() < 0.7 else [[b"MULTI"], command(), command(), [b"EXEC"]]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
 def test_the_compiled_front_refuses_what_python_refuses(is_late):

@@ -134,6 +134,7 @@ ROUNDS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(rounds=ROUNDS, seed=st.integers(0, 1_000), budget=st.integers(1, 40))
 def test_writes_between_slices_do_not_change_what_is_saved(
@@ -330,6 +331,7 @@ def test_digest_depends_on_content(ours: InProcess) -> None:
     assert len(digests) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1_000, 100_000])
 def test_the_work_of_a_slice_does_not_depend_on_how_many_keys_there_are(count: int, ours: InProcess) -> None:
     db, budget_keys = ours.databases[0], 1_000

@@ -21,6 +21,7 @@ def free(value) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
     rng = Random(seed)
@@ -49,6 +50,7 @@ def test_shared_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
         assert all(list(each) == its_model for each, its_model in versions)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
     rng = Random(seed)
@@ -77,6 +79,7 @@ def test_long_lists_and_their_copies_do_what_lists_do(seed: int) -> None:
     assert versions[0][0].digest() == expected.digest()
 
 
+@pytest.mark.slow
 def test_a_large_sorted_set_and_its_copies_do_what_the_fallback_does() -> None:
     rng = Random(1)
     versions = [(SortedSet(), fallback.SortedSet())]
@@ -127,6 +130,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CHANGES, ids=lambda kind: kind.__name__)
 def test_a_changed_copy_takes_little_memory_and_its_original_is_freed_in_one_call(kind: type) -> None:
     value = filled(kind, 200_000)
@@ -169,6 +173,7 @@ def test_groups_and_consumers_of_a_copied_stream_are_its_own() -> None:
     assert len(group.consumers[b"401"].pending) == 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_digest_of_pending_entries_follows_their_changes(seed: int) -> None:
     rng = Random(seed)
@@ -191,6 +196,7 @@ def test_the_digest_of_pending_entries_follows_their_changes(seed: int) -> None:
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_loaded", [False, True])
 def test_the_digest_of_a_large_stream_reads_few_blocks(monkeypatch: pytest.MonkeyPatch, is_loaded: bool) -> None:
     stream = busy_stream(40_000)

@@ -134,6 +134,7 @@ def released_digest(stream):
     return plain.digest()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_compressed_nodes_hold_the_same_entries_and_are_counted(seed):
     rng, stream, model, copies = Random(seed), Stream(), {}, []

@@ -115,6 +115,7 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
         assert ours.names(7, 9) == [key for key, _score in in_order[7:16]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 20, 140, 700])
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_tables_do_what_the_model_does_and_copies_stay_as_they_were(name: str, size: int) -> None:
@@ -165,6 +166,7 @@ def test_members_of_a_command_are_read_and_changed_in_one_call(count: int) -> No
         assert len(table) == count - 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_tables_whose_index_is_in_parts_do_what_the_model_does(name: str) -> None:
     rng = Random(name)
@@ -214,6 +216,7 @@ def test_lists_do_what_the_model_does_and_copies_stay_as_they_were(size: int) ->
                 assert ours.items() == model
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 40, 3000])
 def test_members_are_taken_from_a_rank_on(size: int) -> None:
     rng = Random(size)

@@ -38,6 +38,7 @@ def test_keys_in_a_tracked_container_are_counted():
     assert keys_that_the_collector_visits([[b"key:1", b"key:2"], untracked([b"key:3"])]) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

@@ -37,6 +37,7 @@ def exact(number: LongDouble | None) -> Fraction:
 LARGEST = LongDouble((1 << 64) - 1, 16384 - 64)
 
 
+@pytest.mark.slow
 @settings(max_examples=120, suppress_health_check=list(HealthCheck))
 @given(st.lists(st.one_of(DECIMALS, HEXADECIMALS), min_size=10, max_size=20))
 def test_sums_are_those_of_redis(oracle: Oracle, texts: list[str]) -> None:

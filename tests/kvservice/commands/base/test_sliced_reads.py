@@ -95,6 +95,7 @@ def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + NEWER, ids=short)
 def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled: InProcess, line: str) -> None:
     def made(session: Session, reply: Reply) -> Reply:

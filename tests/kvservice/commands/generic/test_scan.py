@@ -167,6 +167,7 @@ EVENTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(
     steps=st.lists(EVENTS, min_size=1, max_size=30),

@@ -28,6 +28,7 @@ def names_of(items: list[Any]) -> list[bytes]:
     return [item if isinstance(item, bytes) else item[0] for item in items]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Hash", "Set", "SortedSet"])
 @pytest.mark.parametrize("seed", range(150))
 def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: str, seed: int) -> None:

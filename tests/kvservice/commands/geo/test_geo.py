@@ -96,6 +96,7 @@ def test_a_search_looks_only_at_the_areas_around(ours: InProcess, monkeypatch: p
     assert 0 < len(found) <= looked_at < 300
 
 
+@pytest.mark.slow
 def test_a_search_finds_all_that_a_look_at_every_member_finds() -> None:
     """Where no pole is near: there Redis leaves out some, and so do we."""
     rng = Random(7)

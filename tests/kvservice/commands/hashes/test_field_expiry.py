@@ -224,6 +224,7 @@ def run_on_both(model, call, now_ms, reply):
         assert model.write(call, now_ms) in (reply, ...), call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "names_max", "steps"), [(0, 6, 500), (1, 40, 400), (2, 1400, 120)])
 def test_a_leader_and_a_restarting_follower_agree_with_a_dict(seed, names_max, steps):
     rng, model = Random(seed), Model()

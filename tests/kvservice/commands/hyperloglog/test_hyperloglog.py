@@ -21,6 +21,7 @@ def elements_of(rng: Random, count: int) -> list[bytes]:
     return [rng.randbytes(rng.choice([0, 1, 3, 7, 8, 9, 15, 16, 17, 40])) for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sparse_bytes_max", [0, 18, 19, 40, 300, USUAL_BYTES_MAX, 20_000])
 def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
     python = in_python(registers)
@@ -41,6 +42,7 @@ def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
         text = bytes(raised)
 
 
+@pytest.mark.slow
 def test_both_twins_refuse_the_same_strings() -> None:
     python = in_python(registers)
     rng = Random(1)
@@ -58,6 +60,7 @@ def test_both_twins_refuse_the_same_strings() -> None:
     assert 0 < sound < 3000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_string_and_the_estimate_are_those_of_redis(ours: InProcess, oracle: Oracle, seed: int) -> None:
     rng = Random(seed)

@@ -101,6 +101,7 @@ def read(body: bytes, limits: EncodingLimits) -> object:
         return None
 
 
+@pytest.mark.slow
 def test_both_make_the_same_collection_of_any_size() -> None:
     rng = random.Random(1)
     counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
@@ -176,6 +177,7 @@ def history(seed: int) -> list[object]:
     return [*seen, saver and {slot: saver.slots[slot] for slot, keys in enumerate(db.values) if keys}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 8)

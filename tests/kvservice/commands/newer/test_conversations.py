@@ -32,6 +32,7 @@ def recorded(server: Server, family: str) -> dict[int, Conversation]:
     return steps.read(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("server", "family"), FILES)
 def test_we_give_the_recorded_answers(server: Server, family: str, way: str) -> None:

@@ -114,6 +114,7 @@ def test_keyspace_events_are_those_of_redis(ours: InProcess) -> None:
         assert {kind for kind, _, _ in told} <= {b"t"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int) -> None:
     ours, rng = InProcess(), Random(seed)
@@ -173,6 +174,7 @@ def usual_call(rng: Random, added: int) -> str:
     return rng.choice(rare if rng.random() < 0.2 else usual)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
 @pytest.mark.parametrize("seed", range(3))
 def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:

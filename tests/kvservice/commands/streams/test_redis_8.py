@@ -143,6 +143,7 @@ def test_keys_and_values_that_look_like_new_options_need_no_new_level(line: str)
     assert TABLE.find(args[0]).level_for(args) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) -> None:
     """A loaded stream has no index for CLAIM, and a copy shares its blocks and producers."""
@@ -167,6 +168,7 @@ def test_a_stream_that_is_loaded_or_copied_goes_on_as_the_original(seed: int) ->
         loaded.set_now(running.clock.now_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

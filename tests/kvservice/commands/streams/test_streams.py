@@ -53,6 +53,7 @@ def conversation(rng: random.Random) -> list[list[bytes]]:
     return commands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [(100, 4096), (10, 4096), (0, 900), (300, 0), (0, 0)])
 def test_trimming_with_a_tilde_takes_away_what_redis_takes_away(
     limits: tuple[int, int], ours: InProcess, oracle: Oracle
@@ -111,6 +112,7 @@ def test_entries_of_every_size_are_answered_as_they_came(ours: InProcess) -> Non
     assert ours.say("XREVRANGE k + - COUNT 2") == [list(entry) for entry in entries[:-3:-1]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [

@@ -90,6 +90,7 @@ def test_an_error_changes_nothing(conversation: list[list[bytes]]) -> None:
             assert image(ours) == before, command
 
 
+@pytest.mark.slow
 @QUICK
 @given(conversations(ARGUMENTS))
 def test_the_same_commands_give_the_same_state_again(conversation: list[list[bytes]]) -> None:
@@ -98,6 +99,7 @@ def test_the_same_commands_give_the_same_state_again(conversation: list[list[byt
     assert image(first) == image(second)
 
 
+@pytest.mark.slow
 @QUICK
 @given(conversations(ARGUMENTS))
 def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> None:
@@ -107,6 +109,7 @@ def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> Non
         assert db.bytes_used == recounted(db)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["set", "delex", "delifeq", "msetex", "increx"])
 def test_a_conditional_write_is_accounted_for_and_changes_nothing_if_it_fails(ours: InProcess, name: str) -> None:
     rng = Random(name)
@@ -125,6 +128,7 @@ def recounted(db: Database) -> int:
     return keys_and_values + EXPIRY_BYTES * sum(len(expires) for expires in db.expires if expires)
 
 
+@pytest.mark.slow
 @QUICK
 @given(conversations({**STRINGS, **BITS}))
 def test_replies_share_nothing_with_the_keyspace(conversation: list[list[bytes]]) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import sys
 
+import pytest
+
 from tests.kvservice.fake_clients import Clients
 
 
@@ -39,5 +41,6 @@ def lines_run_beside(waiting: int) -> int:
     return lines
 
 
+@pytest.mark.slow
 def test_ten_thousand_clients_that_wait_add_no_work() -> None:
     assert lines_run_beside(10_000) < 2 * lines_run_beside(10)

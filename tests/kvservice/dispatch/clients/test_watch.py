@@ -49,6 +49,7 @@ def conversation_of(rng: Random) -> list[tuple[str, list[bytes]]]:
     return said
 
 
+@pytest.mark.slow
 def test_generated_clients_are_answered_as_by_redis() -> None:
     if REDIS_SERVER is None:
         pytest.skip("redis-server is not installed, so there is nothing to compare with")

@@ -229,6 +229,7 @@ def test_the_commands_are_refused_below_feature_level_3():
     assert "subexpiry" not in info(bench)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("does_expire", [False, True])
 @pytest.mark.parametrize("line", ["HSET h {pairs}", "HDEL h {names}", "HPERSIST h FIELDS 6000 {names}"])
 def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, does_expire):
@@ -253,6 +254,7 @@ def test_a_long_write_runs_speculatively_unless_a_field_expires_meanwhile(line, 
     assert not len(bench.machine.databases[0].expiring_hashes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factor_max", [1, FACTOR_MAX])
 def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than_one_removal_takes(bench, factor_max):
     bench.replica.field_expiry._factor = WorkFactor(factor_max, KEYS_MAX)
@@ -269,6 +271,7 @@ def test_removal_keeps_up_with_a_client_that_writes_more_hashes_in_an_entry_than
     assert max(backlogs[20:]) <= max(backlogs[:20]) < 40 * KEYS_MAX
 
 
+@pytest.mark.slow
 def test_an_entry_with_very_long_keys_stays_small_enough_to_replicate(bench):
     bench.replica.field_expiry._factor.for_backlog = lambda _backlog, _writes: FACTOR_MAX
     run(bench, *[f"HSETEX {number:060000} PX 5 FIELDS 1 f v" for number in range(300)])

@@ -90,6 +90,7 @@ class Node:
         return counts, databases, self.machine.context.hits, self.machine.context.misses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, and seed 3 keyspace events."""

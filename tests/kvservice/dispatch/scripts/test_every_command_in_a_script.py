@@ -50,6 +50,7 @@ def contents(bench: Bench) -> list[object]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
 def test_a_command_answers_in_a_script_as_outside(spec: CommandSpec) -> None:
     outside, inside = new_bench(), new_bench()

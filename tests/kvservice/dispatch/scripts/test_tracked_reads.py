@@ -164,6 +164,7 @@ def update_cache(cache, client, asked):
             cache[key] = reply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_no_cache_stays_stale_whatever_happens_between_the_nodes(cluster, seed):
     rng = random.Random(seed)

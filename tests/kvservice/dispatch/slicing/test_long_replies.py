@@ -113,6 +113,7 @@ def without_times(described):
     return [{name: value for name, value in each.items() if name not in (b"idle", b"inactive")} for each in described]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_once", [True, False])
 @pytest.mark.parametrize(
     ("creation", "question"),

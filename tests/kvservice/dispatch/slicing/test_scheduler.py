@@ -91,6 +91,7 @@ def test_a_task_that_raises_does_not_stop_the_others() -> None:
     assert loop.turn() == BUDGET_NS
 
 
+@pytest.mark.slow
 def test_a_node_runs_all_six_kinds_of_long_work_from_one_timer() -> None:
     bench = pausing_bench()
     scheduler = bench.replica.runner.scheduler

@@ -62,6 +62,7 @@ def test_lines_are_parsed_and_replies_printed_as_by_redis_cli(node, http, resp):
     assert texts == [text for text in expected.stdout.splitlines() if not text.endswith("s)")]
 
 
+@pytest.mark.slow
 @given(st.binary() | st.text().map(str.encode))
 def test_a_printed_string_is_printable_and_can_be_pasted_back(value):
     text, _ = printed(value)

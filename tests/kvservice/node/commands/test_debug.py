@@ -120,6 +120,7 @@ DATASETS = st.dictionaries(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, suppress_health_check=list(HealthCheck))
 @given(dataset=DATASETS, reverse=st.booleans())
 def test_the_same_data_has_the_digest_that_redis_gives_it(
@@ -143,6 +144,7 @@ def test_the_same_data_has_the_digest_that_redis_gives_it(
         assert encode_reply(answered(ours.run(command))) == theirs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_collections_have_the_digests_that_redis_gives_them(permissive: Oracle, seed: int) -> None:
     rng = random.Random(seed)
