@@ -27,7 +27,8 @@ def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, 
         yield from walk(inner, (*path, name))
 
 
-COMMANDS = dict(walk(get_command(app)))
+# Not the parser that conftest.py caches: parsing a subcommand without its parents changes its help option.
+COMMANDS = dict(walk(get_command.__wrapped__(app)))
 
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
