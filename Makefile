@@ -35,7 +35,9 @@ CONVERSATIONS ?= 21
 # Duration of the nightly checker run, in minutes.
 MINUTES ?= 60
 # The nightly simulations: the first seed, the number of runs, and the simulated hours of each.
-SEED ?= 1000
+# The first seed is the date followed by four zeros, so that each night tries new ones.
+SEED ?= $(shell date -u +%y%m%d0000)
+SEED := $(SEED)
 RUNS ?= 1000
 HOURS ?= 0.1
 # Number of nightly simulations with three shards, which take much longer than those with one.
@@ -86,7 +88,7 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 10 minutes
+test: check-and-core pytest-basic ## Run the linters and the main tests, which need no root and no other toolchain; 5 minutes
 
 .PHONY: check-and-core
 check-and-core: install
@@ -94,7 +96,7 @@ check-and-core: install
 
 # Collects the tests once to write their .pyc files, so that the pytest workers do not all compile them at once.
 .venv/.collected: | install
-	$(BIN)/python -m pytest --collect-only >/dev/null || true
+	$(BIN)/python -m pytest --collect-only --part=basic $(WITHOUT_CORE) >/dev/null || true
 	@touch $@
 
 .PHONY: pytest-basic
@@ -237,8 +239,8 @@ test-security: clients ## Test TLS, ACL users and secrets, with stock clients an
 
 .PHONY: test-sanitizers
 test-sanitizers: install ## Test and briefly fuzz the compiled modules under ASan and UBSan; needs gcc
-	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not slow and not tools and not root and not nightly' -k 'not lupa and not fallback' \
-		$(SANITIZED_TESTS) $(PYTEST_ARGS)
+	.ci/sanitizers $(SIDE_BY_SIDE) -m 'not tools and not root and not nightly' \
+		-k 'not lupa and not fallback and not takes_all_memory_is_stopped' $(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz
@@ -297,8 +299,10 @@ nightly: ## Run test-all, then other platforms, all tests without compiled modul
 nightly-tests: tools debian-bench bench-tools
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 nightly-simulations: install
+	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
 nightly-shard-simulations: install
+	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(SHARD_RUNS) --hours $(HOURS) --shards 3
 nightly-planted-bugs: install
 	$(BIN)/python -m tests.simulation.planted_bugs

@@ -10,8 +10,8 @@ from kvservice.node.acl.file import BadUserFile, read_users
 from kvservice.node.acl.rules import BadRule, User, joined
 from kvservice.node.commands.registry import TABLE
 from tests.harness.server_plane import Caller
+from tests.harness.waiting import until
 from tests.released.programs import TODAY, released_node
-from tests.security.doors import until
 
 HEAD = b"on nopass sanitize-payload "
 
@@ -41,6 +41,7 @@ def state_of(user):
     return user.flags, user.passwords, selectors
 
 
+@pytest.mark.slow
 def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_file(tmp_path):
     parts = [b"(", b")", b"~", b"%R~", b"%W~", b"&", b"*", b"a", b" ", b"\n", b"+get", b"-get", b"+select|", b"+@all"]
     rng, taken = random.Random(1), {}

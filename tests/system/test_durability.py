@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,16 +15,9 @@ from persistence.segment import list_segments
 from persistence.snapshot_files import list_snapshots
 from replication.storage import decode_record
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.waiting import until
 
 LAST_MOMENT_MS = 10
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition, with a bound."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "it did not happen in time"
-        time.sleep(0.01)
 
 
 def restart(node: NodeProcess, how: str) -> None:
@@ -57,6 +49,7 @@ def test_every_fsync_mode_survives_the_end_of_the_process(tmp_path: Path, fsync:
             assert client.incr("sum") == 4951
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill"])
 def test_databases_encodings_and_deadlines_come_back_as_they_were(tmp_path: Path, how: str) -> None:
     """By snapshot after a clean stop, by the log after a kill: both must give the same."""
@@ -178,6 +171,7 @@ class Writer(threading.Thread):
                     return
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [("--snapshot-every-bytes", "2mb", "--snapshot-every-seconds", "0"), ("--snapshot-every-seconds", "1")],

@@ -17,6 +17,7 @@ from kvservice.cli.program import run_command
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.waiting import pauses
 from tests.released.programs import released_program
 
 
@@ -32,10 +33,9 @@ def asked(node, what):
 
 def answer_when(node, what, condition):
     """Return the first answer that meets a condition."""
-    deadline = time.monotonic() + TIMEOUT_S
+    pause = pauses(lambda: str(answer))
     while not condition(answer := asked(node, what)):
-        assert time.monotonic() < deadline, answer
-        time.sleep(0.1)
+        time.sleep(next(pause))
     return answer
 
 
@@ -186,6 +186,7 @@ def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, 
         assert "no_majority" in {line["alarm"] for line in node.wait_for_events("alarm_ended")}
 
 
+@pytest.mark.nightly
 def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
     old = released_program("7aa5e95")
     cluster = ClusterProcesses(tmp_path, 3)

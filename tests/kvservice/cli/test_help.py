@@ -27,7 +27,8 @@ def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, 
         yield from walk(inner, (*path, name))
 
 
-COMMANDS = dict(walk(get_command(app)))
+# Not the parser that conftest.py caches: parsing a subcommand without its parents changes its help option.
+COMMANDS = dict(walk(get_command.__wrapped__(app)))
 
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
@@ -84,6 +85,7 @@ def in_shell(shell: str, script: str, home: Path) -> str:
     return subprocess.check_output([program(shell), "-c", script], env=environment, text=True, timeout=100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [

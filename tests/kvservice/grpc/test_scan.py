@@ -13,7 +13,8 @@ from kvservice.grpc.scan import PAGE_BYTES, Page, ScanQuery
 from kvservice.grpc.session import ApiSession
 from redan.kv.v1 import kv_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
+from tests.harness.async_waiting import until
+from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
 
@@ -152,6 +153,7 @@ async def test_a_stream_that_broke_is_resumed_where_it_was(node: Node) -> None:
     assert sorted(keys) == sorted(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_front", [True, False])
 async def test_a_stream_reads_on_only_as_fast_as_its_client(is_front: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[int] = []

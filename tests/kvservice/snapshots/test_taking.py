@@ -26,11 +26,13 @@ from persistence.snapshot import list_snapshots
 from persistence.wal import Wal, WalOptions
 from replication.core.messages import Entry, EntryKind
 from replication.storage import Storage
+from tests.harness.async_waiting import until
 from tests.harness.disk import FaultyDisk
+from tests.harness.waiting import TIMEOUT_S
 
 DATA = Path("/data")
 SNAPSHOTS = DATA / "snapshots"
-WAIT_SECONDS = 60.0
+WAIT_SECONDS = TIMEOUT_S
 
 
 class Bench:
@@ -87,12 +89,6 @@ class Bench:
         return [file.last_index for file in list_snapshots(SNAPSHOTS, self.disk)]
 
 
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(WAIT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
     # Later commands change a bytearray in place.
     return [
@@ -101,6 +97,7 @@ def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
     ]
 
 
+@pytest.mark.slow
 async def test_a_snapshot_holds_the_moment_it_was_asked_for_whatever_is_written_meanwhile() -> None:
     bench = Bench()
     for number in range(3000):

@@ -32,6 +32,7 @@ def recorded(server: Server, family: str) -> dict[int, Conversation]:
     return steps.read(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("server", "family"), FILES)
 def test_we_give_the_recorded_answers(server: Server, family: str, way: str) -> None:
@@ -74,6 +75,7 @@ def test_every_new_command_and_option_succeeds_in_the_recordings_in_both_protoco
         assert sorted(wanted - successes(conversations)) == [], f"in RESP{protocol}; extend the generator and {RECORD}"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("way", WAYS)
 def test_a_planted_difference_is_found(way: str) -> None:
     right = [
