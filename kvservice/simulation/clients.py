@@ -50,6 +50,9 @@ class Server(Protocol):
 
     name: str
 
+    def has_ended(self, incarnation: int) -> bool:
+        """Return whether one of the host's processes has ended, or has been removed from the cluster."""
+
     @property
     def is_listening(self) -> bool:
         """Whether a process would accept a connection."""

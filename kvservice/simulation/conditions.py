@@ -5,6 +5,15 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 
+class Stress(NamedTuple):
+    """The first ``seconds`` of each phase of faults, in which a few kinds are frequent and the clients are busy."""
+
+    faults: tuple[str, ...]
+    fault_mean_us: int
+    pause_us: int
+    seconds: int
+
+
 class Conditions(NamedTuple):
     """The fixed parameters of one run. Times are in microseconds."""
 
@@ -63,6 +72,16 @@ class Conditions(NamedTuple):
     """With shards, whether one is replaced after each cycle of faults (simulation/adoption)."""
     keyless_clients: int = 0
     """With shards, the number of clients that send commands without keys, scripts and functions."""
+    shared_connections: int = 0
+    """The number of connections that many callers share, without timeouts (simulation/shared_connections)."""
+    is_prepared: bool = False
+    """Whether the only shard gets a plan, as by ``redan ctl shard prepare``, so that keys must share a slot."""
+    cut_off_ms: int | None = None
+    """After how long without a leader a node fails its commands and sends its clients away."""
+    thresholds: tuple[tuple[str, int], ...] = ()
+    """Other values for constants of the product (simulation/thresholds)."""
+    stress: Stress | None = None
 
 
 ANY: Final = Conditions()
+"""An ordinary run, whose conditions are drawn from its seed (simulation/seeds)."""

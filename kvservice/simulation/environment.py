@@ -15,14 +15,13 @@ from typing import Final, Generic, TypeVar
 
 from kvservice.gateway.gate import is_built
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.extras import evicts
+from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.mixers import MAXMEMORY
 from kvservice.simulation.network import Network, Weather
 from kvservice.simulation.rules import Rules
 from kvservice.simulation.timeline import Timeline
-from kvservice.simulation.workloads import WORKLOADS, types_by_seed
+from kvservice.simulation.workloads import WORKLOADS
 from replication.core.membership import Configuration
 from replication.core.raft import Settings
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
@@ -43,7 +42,6 @@ LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
 DRIFT: Final = 0.01
 LEASE_DRIFT: Final = 0.05
 """The maximum clock drift. With leases, two hosts can differ by nearly 1/9, and a lease tolerates 1/7."""
-ENTRY_PAUSE_US: Final = 2_000
 UPGRADES_EVERY: Final = 5
 """One seed in this many starts with an older version, cycling through the older feature levels."""
 
@@ -52,12 +50,6 @@ def _first_level_of(seed: int) -> int:
     earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
     turn, place = divmod(seed, UPGRADES_EVERY)
     return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
-
-
-def with_options_by_seed(conditions: Conditions, seed: int) -> Conditions:
-    """Choose how the nodes of a run are set up. The divisors are prime to those that choose the clients."""
-    entry_pause_us = ENTRY_PAUSE_US if seed % 11 in (2, 7) else 0
-    return conditions._replace(fronts=seed % 7 < 4, settings_differ=seed % 3 > 0, entry_pause_us=entry_pause_us)
 
 
 class Environment(ABC, Generic[H]):
@@ -69,12 +61,12 @@ class Environment(ABC, Generic[H]):
     def __init__(self, seed: int, conditions: Conditions, beside: Environment[H] | None = None) -> None:
         """Set up a run, or with ``beside`` another cluster that shares a run's clock, counts and trace."""
         self.seed = seed
+        self.conditions = conditions
         self.random = random = Random(seed)
         self.clock: VirtualClock = VirtualClock() if beside is None else beside.clock
         self.rules = Rules()
         self.timeline = Timeline(self.clock)
-        types = types_by_seed(seed) if conditions == ANY else conditions.types
-        self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
+        self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in conditions.types])
         self.counts: Counter[str] = Counter() if beside is None else beside.counts
         self.hosts: dict[str, H] = {}
         self.acting: H
@@ -90,15 +82,14 @@ class Environment(ABC, Generic[H]):
         """Five seconds of virtual time, expressed for a driver that counts every tick as 10 ms."""
         self.settings = self._settings(ticks, conditions)
         self.patient, self.stale_nodes = conditions.patient, conditions.stale_nodes
-        options = with_options_by_seed(conditions, seed) if conditions == ANY else conditions
-        self.entry_pause_us, self.settings_differ = options.entry_pause_us, options.settings_differ
-        self.has_fronts = options.fronts and is_built()
+        self.entry_pause_us, self.settings_differ = conditions.entry_pause_us, conditions.settings_differ
+        self.has_fronts = conditions.fronts and is_built()
         self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
         self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
         self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
         """Usually 0: logs are short here, so with the real value a lagging node would never need a snapshot."""
-        self.maxmemory = MAXMEMORY if evicts(conditions, seed) else 0
+        self.maxmemory = MAXMEMORY if conditions.evicts else 0
         self.weather = random.choice(
             (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
         )

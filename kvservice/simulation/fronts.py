@@ -23,10 +23,11 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.queues import Pusher, Taker, Worker
 from kvservice.simulation.scripters import Scripter
+from kvservice.simulation.shared_connections import SharedConnection
 from kvservice.simulation.state import ENDLESS_NS, SimulatedState
 from kvservice.simulation.transactors import Transactor
 
-RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker)
+RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, SharedConnection)
 """The clients that send only public commands, and need no more of a reply than RESP2 keeps."""
 ERRORS: Final[dict[str, type[RedanError]]] = {
     "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved,

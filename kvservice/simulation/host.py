@@ -324,6 +324,10 @@ class Host(Generic[P]):
         """The cluster feature level that the process has applied; 0 if the host is down."""
         return self.process.machine.tables.level if self.process is not None else 0
 
+    def has_ended(self, incarnation: int) -> bool:
+        """Return whether one of the host's processes has ended, or has been removed from the cluster."""
+        return self.process is None or self.incarnation != incarnation or self not in self.world.members()
+
     def number_at(self, key: bytes) -> int:
         """Return the integer stored at a key on this host, or 0."""
         value = self.process.machine.databases[0].get(key) if self.process is not None else None

@@ -10,6 +10,7 @@ Leaves to the caller: calling into the process only through `Host.enter`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import ceil
 from typing import Any, Final
 
 from kvservice.cluster import cluster_meta as meta_format
@@ -101,6 +102,8 @@ class Process:
         self.snapshot_files = SimulatedSnapshots(self)
         self._cut_off = CutOffDetector(self.state.replica.status, self.state.config)
         self._tick_us = int(host.world.tick_us * host.drift)
+        self._real_ticks = host.world.tick_us // (TICK_MS * 1000)
+        """How many ticks of a real node one simulated tick stands for."""
         self.is_up = False
         """Whether startup is complete, so that the node ticks and is on the network."""
         self._sessions: list[ClientSession] = []
@@ -255,7 +258,7 @@ class Process:
         due = passed_us // self._tick_us
         self._ticked_us += due * self._tick_us
         self.node.pass_ticks(due)
-        self._cut_off.passed(due)
+        self._cut_off.passed(due * self._real_ticks)
 
     def skip_ticks(self) -> None:
         """After a pause, leave only one tick due, as cluster/ticks does."""
@@ -285,7 +288,7 @@ class Process:
             self.front.settle()
         if not self.is_up:
             return
-        ticks = min(self.node.ticks_until_due(), self._cut_off.ticks_until_due)
+        ticks = min(self.node.ticks_until_due(), ceil(self._cut_off.ticks_until_due / self._real_ticks))
         wakes_us = self._ticked_us + ticks * self._tick_us
         if wakes_us < self._wakes_us:
             self._wakes_us = wakes_us
@@ -367,11 +370,9 @@ class Process:
         else:
             session = ClientSession(self.state.connections.next_session_id(), client, self.incarnation)
             session.is_stale = False if self.state.replica.runner.is_stale else None
+            self.state.replica.this_node.sessions[session.id] = session
         self._sessions = [known for known in self._sessions if not known.is_closed or known.pending]
         self._sessions.append(session)
-        known = self.state.replica.this_node.sessions
-        known.clear()
-        known.update({each.id: each for each in self._sessions if not each.is_closed})
         return session
 
     def read_from(self, session: ClientSession, data: bytes) -> None:
@@ -396,6 +397,7 @@ class Process:
             session.awaited.resolve(None)
         self.state.connections.disconnected(session)
         session.backlog.clear()
+        self.state.replica.this_node.sessions.pop(session.id, None)
 
     def unanswered(self) -> list[str]:
         """Return the clients with pending commands here, including on connections that they have abandoned."""

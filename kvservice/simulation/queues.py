@@ -1,11 +1,12 @@
 """Simulated clients that use a list as a queue, with RPUSH and BLPOP.
 
-Checks for takers: no acknowledged element is lost, and none is popped twice. The exception is a node that dies with
-blocked clients, which may lose one undelivered element per client.
+No acknowledged element may be lost, unless the very pop that took it has an unknown outcome: its reply says so, or the
+node closed the connection, or its client left and the node ended or loaded a snapshot before it could put the element
+back. Each BLPOP names a second key of its own, which is always empty and identifies the pop when a node runs it.
 
-Workers use a second list, under all faults. A node that is partitioned while it delivers an element cannot know that
-the cluster has given the element to another client, so workers may get duplicates. An element may be lost only through
-a pop whose outcome its worker did not learn.
+Takers also check that no element is delivered twice. Workers use a second list, under all faults. A node that is
+partitioned while it delivers an element cannot know that the cluster has given the element to another client, so
+workers may get duplicates.
 
 Guarantees: an element counts as popped once a server has sent it on an open connection.
 Leaves to the caller: running the final check after healing, and injecting no partitions in runs with takers.
@@ -13,25 +14,29 @@ Leaves to the caller: running the final check after healing, and injecting no pa
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Final, cast
 
+from kvservice.commands.lists import blocking
 from kvservice.errors import OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.session import Routing
+from kvservice.protocol.table import Args
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
+from kvservice.state_machine.context import Context
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.structures import List
 
 KEY: Final = b"queue"
 JOBS: Final = b"jobs"
-TIMEOUTS: Final = (b"0", b"0", b"0.5", b"3")
+POP_FUNCTION: Final = "commands.lists.blocking._pop"
 SETTLE_SECONDS: Final = 5
 IMPATIENT_SHARE: Final = 0.3
 """The share of blocking commands that a client may abandon by closing its connection."""
@@ -47,21 +52,25 @@ class Queue:
         self.pushed: set[bytes] = set()
         """The elements whose push was acknowledged."""
         self.taken: Counter[bytes] = Counter()
-        self.excused = 0
-        """How many elements may be lost, because of pops whose outcome is unknown."""
+        self.excuses: dict[bytes, Callable[[], bool]] = {}
+        """For each pop that got no result, returns whether it may have lost its element."""
+        self.pops: defaultdict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
+        """For each element, the log index and the name of the pops that took it. It was put back between them."""
+
+    def _is_excused(self, element: bytes) -> bool:
+        pops = self.pops[element]
+        excuse = self.excuses.get(pops[-1][1]) if pops else None
+        return excuse is not None and excuse()
 
     def check(self, machine: Machine, db: int) -> str:
         """Check the list in the converged state; return the problem, or ""."""
         value = machine.databases[db].get(self.key)
         left = value.items() if isinstance(value, List) else []
         lost = self.pushed - self.taken.keys() - set(left)
-        if len(lost) > self.excused:
-            return f"lost are {sorted(lost)}, and {self.excused} may be"
+        if unexcused := {element: self.pops[element] for element in sorted(lost) if not self._is_excused(element)}:
+            return f"lost are these elements, with the pops that took them: {unexcused}"
         if left and machine.context.tables.of(BlockedClientTable).key_count:
             return f"clients wait, and there are {left}"
-        # An unused allowance must not hide later losses.
-        self.pushed -= lost
-        self.excused = 0
         return ""
 
 
@@ -84,61 +93,95 @@ class Pusher(Client):
         return super()._take(asked, reply)
 
 
-class Taker(Client):
-    """Pops with BLPOP, and checks that no element is delivered twice."""
+class Popper(Client):
+    """Pops with BLPOP, and sometimes leaves before the reply."""
 
     queue: Queue
+    timeouts: tuple[bytes, ...]
+    _pop_name = b""
+    _restores = 0
+    """How many snapshots the node had loaded when the pop was sent."""
 
     def _plan(self) -> Plan:
-        if self.is_closing:
+        if self.is_closing or self._server is None:
             return []
+        number = self._request_number + 1
         if self._random.random() < IMPATIENT_SHARE:
-            self._clock.after(self._random.randrange(PATIENCE_US), self._timed_out, self._request_number + 1)
-        return [(None, [b"BLPOP", KEY, self._random.choice(TIMEOUTS)])]
-
-    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Check and record the replies that a server has sent."""
-        for reply in replies:
-            if isinstance(reply, list):
-                taken = reply[1]
-                assert isinstance(taken, bytes)
-                self.queue.taken[taken] += 1
-                if self.queue.taken[taken] > 1:
-                    raise RuleBroken("taken once", f"{self.name} gets {taken!r}, which another one has")
-        super().on_replies_sent(session, replies)
-
-    def _give_up(self) -> None:
-        assert self._session is not None
-        # If the server closed the session, its node has died.
-        self.queue.excused += self._session.is_closed
-        super()._give_up()
-
-
-class Worker(Client):
-    """Pops with BLPOP, with a timeout long enough to keep its connection while its node is partitioned."""
-
-    queue: Queue
-    timeout_us = 30_000_000
-
-    def _plan(self) -> Plan:
-        return [] if self.is_closing else [(None, [b"BLPOP", JOBS, self._random.choice((b"0.5", b"3"))])]
+            self._clock.after(self._random.randrange(PATIENCE_US), self._timed_out, number)
+        self._pop_name = b"{%b}%b.%d" % (self.queue.key, self.name.encode(), number)
+        self._restores = self._server.restores
+        return [(None, [b"BLPOP", self.queue.key, self._pop_name, self._random.choice(self.timeouts)])]
 
     def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Record the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, list):
-                self.queue.taken[cast("bytes", reply[1])] += 1
-            elif isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError):
-                self.queue.excused += 1
+                self._delivered(cast("bytes", reply[1]))
+            elif (
+                isinstance(reply, ErrorReply)
+                and isinstance(reply.cause, OutcomeUnknownError)
+                and session is self._session
+            ):
+                self.queue.excuses[self._pop_name] = lambda: True
         super().on_replies_sent(session, replies)
+
+    def _delivered(self, element: bytes) -> None:
+        self.queue.taken[element] += 1
+
+    def _is_unknown_when_left(self, session: ClientSession) -> bool:
+        return session.is_closed
+
+    def _give_up(self) -> None:
+        session, server, restores = self._session, self._server, self._restores
+        if self._is_waiting and session is not None and server is not None:
+            is_unknown, incarnation = self._is_unknown_when_left(session), session.incarnation
+            self.queue.excuses.setdefault(
+                self._pop_name, lambda: is_unknown or server.has_ended(incarnation) or server.restores != restores
+            )
+        super()._give_up()
+
+
+class Taker(Popper):
+    """Checks that no element is delivered twice."""
+
+    timeouts = (b"0", b"0", b"0.5", b"3")
+
+    def _delivered(self, element: bytes) -> None:
+        if element in self.queue.taken:
+            raise RuleBroken("taken once", f"{self.name} gets {element!r}, which another one has")
+        super()._delivered(element)
+
+
+class Worker(Popper):
+    """Usually waits long enough to keep its connection while its node is partitioned."""
+
+    timeouts = (b"0.5", b"3")
+    timeout_us = 30_000_000
 
     def stop_waiting(self) -> None:
         """Give up a pop that is still not answered."""
         self._timed_out(self._request_number)
 
-    def _give_up(self) -> None:
-        self.queue.excused += self._is_waiting
-        super()._give_up()
+    def _is_unknown_when_left(self, session: ClientSession) -> bool:
+        # A link between shards may end while the element is on it.
+        return session.is_closed or session.routing is Routing.RELAYED
+
+
+def recording_pop(clients: Sequence[Client]) -> Callable[[Context, Args, bool], Reply]:
+    """Return a wrapper of POP_FUNCTION that records which pop takes which element of these clients' queues."""
+    queues = {client.queue.key: client.queue for client in clients if isinstance(client, Popper)}
+    original = blocking._pop
+
+    def pop(ctx: Context, args: Args, left: bool) -> Reply:
+        reply = original(ctx, args, left)
+        if isinstance(reply, list) and args[1] in queues:
+            pops = queues[args[1]].pops[cast("bytes", reply[1])]
+            # Every node runs it, some much later.
+            if (ctx.index, args[2]) not in pops:
+                pops.append((ctx.index, args[2]))
+        return reply
+
+    return pop
 
 
 def working_clients(

@@ -14,12 +14,8 @@ from kvservice.simulation.clients import Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
-from kvservice.simulation.transactors import TRANSACTIONS_EVERY, Transactor, transactors
+from kvservice.simulation.transactors import Transactor, transactors
 
-SCRIPTS_EVERY: Final = 4
-"""In runs without fixed conditions, one seed in this many has a script client."""
-SCRIPTS_AT: Final = 2
-"""The seed's remainder, chosen so that these runs differ from those with a transaction client."""
 LIMITS_SHARE: Final = 0.3
 
 COMMANDS: Final = b"""
@@ -82,11 +78,6 @@ class Scripter(Transactor):
         elif isinstance(reply, list) and len(reply) == 1 and isinstance(reply[0], (list, ErrorReply)):
             [reply] = reply
         return super()._take(asked, reply)
-
-
-def counts_by_seed(seed: int) -> tuple[int, int]:
-    """Return the numbers of transaction and script clients for a seed without fixed conditions."""
-    return int(seed % TRANSACTIONS_EVERY == 0), int(seed % SCRIPTS_EVERY == SCRIPTS_AT)
 
 
 def programs(

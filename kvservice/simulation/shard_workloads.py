@@ -20,8 +20,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import hiredis
 
-from kvservice.errors import OutcomeUnknownError
-from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation import consumers, queues, stream_jobs, swappers
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
@@ -165,12 +163,6 @@ class ShardTaker(Taker):
     """Leaves a blocked pop only when that cannot lose an element."""
 
     queue: MovingQueue
-
-    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Check and record the replies that a server has sent."""
-        for reply in replies:
-            self.queue.excused += isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError)
-        super().on_replies_sent(session, replies)
 
     def _timed_out(self, number: int) -> None:
         if self._session is None or not self._is_waiting or number != self._request_number:

@@ -33,18 +33,19 @@ from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
 from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY, with_options_by_seed
+from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.host import Host
 from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.queues import SETTLE_SECONDS, settle
+from kvservice.simulation.seeds import with_options_by_seed
 from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Filler, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
 from kvservice.simulation.shard_workloads import FIELDS_TAG, SlotTimeline, shard_workloads, with_workloads_by_seed
 from kvservice.simulation.transactors import Transactor
-from kvservice.simulation.workloads import WORKLOADS, types_by_seed
+from kvservice.simulation.workloads import WORKLOADS
 from kvservice.simulation.world import HEAL_SECONDS, World
 from kvservice.state_machine import parcels
 from kvservice.state_machine.machine import Machine
@@ -216,8 +217,7 @@ class ShardedWorld(Shard):
     def _add_clients(self, conditions: Conditions) -> None:
         super()._add_clients(conditions)
         self.routes = Routes(self.clock, Random(self.random.random()))
-        types = types_by_seed(self.seed) if self._is_chosen_by_seed else conditions.types
-        self.ledger = TaggedLedger(Random(self.random.random()), [WORKLOADS[name] for name in types])
+        self.ledger = TaggedLedger(Random(self.random.random()), [WORKLOADS[name] for name in conditions.types])
         self._usual_pause_us = pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
         db = self.random.randrange(DATABASES)
         kinds = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
@@ -225,6 +225,7 @@ class ShardedWorld(Shard):
             client = kind(f"c{at + 1}", self.clock, Random(self.random.random()), self.ledger, self._servers, pause_us)
             client.db = db
             self.clients.append(client)
+        self._add_application(self.clients[0].db)
         of_run = self.ledger, self._servers, pause_us
         for at in range(conditions.readers):
             self.clients.append(Client(f"r{at}", self.clock, Random(f"{self.seed} r{at}"), *of_run, only_reads=True))
@@ -381,9 +382,7 @@ class ShardedWorld(Shard):
         written = self.ledger.answered_writes
         self._until(HEAL_SECONDS, self._is_plan_done, "the plan does not get done")
         self._until(HEAL_SECONDS, lambda: self.ledger.answered_writes > written, "the healed shards take no write")
-        for client in self.clients:
-            client.is_closing = True
-        self.ledger.close_all()
+        self._stop_clients()
         self._until(HEAL_SECONDS, lambda: all(shard._has_converged() for shard in self.shards), "no convergence")
         for shard in self.shards:
             shard._compare()

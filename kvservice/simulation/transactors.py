@@ -18,8 +18,6 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.history import Answer
 from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
 
-TRANSACTIONS_EVERY: Final = 4
-"""In runs without fixed conditions, one seed in this many has a transaction client."""
 WATCHING_SHARE: Final = 0.5
 """The share of transactions that use WATCH."""
 

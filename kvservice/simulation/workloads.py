@@ -151,15 +151,6 @@ SORTED_SETS: Final = Workload((b"ZRANGE", b"0", b"-1", b"WITHSCORES"), (b"ZADD",
 WORKLOADS: Final = {"string": STRINGS, "list": LISTS, "hash": HASHES, "set": SETS, "zset": SORTED_SETS}
 """By the name of the type."""
 
-EVERY_TYPE_AT: Final = frozenset({2, 4})
-SEEDS: Final = 5
-"""In runs without fixed conditions, all types are used if ``seed % SEEDS`` is in EVERY_TYPE_AT, else strings."""
-
-
-def types_by_seed(seed: int) -> tuple[str, ...]:
-    """Return the data types for a seed without fixed conditions."""
-    return tuple(WORKLOADS) if seed % SEEDS in EVERY_TYPE_AT else ("string",)
-
 
 def unchecked_collection_command(random: Random, number: int) -> list[bytes]:
     """Return a collection command whose reply is not checked; only the nodes' states are compared afterwards."""

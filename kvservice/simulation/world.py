@@ -18,11 +18,11 @@ from contextlib import contextmanager, suppress
 from random import Random
 from typing import Final
 
-from kvservice.keyspace import pausing
+from kvservice.commands.internal.shard_plans import PREPARE
 from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.cluster import Cluster
-from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.conditions import ANY, Conditions, Stress
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
@@ -30,9 +30,12 @@ from kvservice.simulation.garbage import Garbage
 from kvservice.simulation.lifetimes import check_lifetime
 from kvservice.simulation.mixers import Mixer
 from kvservice.simulation.process import NodeHost
-from kvservice.simulation.queues import settle
+from kvservice.simulation.queues import POP_FUNCTION, recording_pop, settle
 from kvservice.simulation.rules import RuleBroken, digest_of
-from kvservice.simulation.scripters import counts_by_seed, programs
+from kvservice.simulation.scripters import programs
+from kvservice.simulation.seeds import conditions_of
+from kvservice.simulation.shared_connections import Application
+from kvservice.simulation.thresholds import PIECE, replaced
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from replication.core.membership import Configuration
@@ -54,9 +57,11 @@ class World(Cluster):
     """The hosts, network, clients and checkers of one run."""
 
     def __init__(self, seed: int, conditions: Conditions = ANY, beside: World | None = None) -> None:
+        conditions = conditions_of(seed) if conditions == ANY else conditions
         super().__init__(seed, conditions, beside)
         random = self.random
         self._has_faults = False
+        self.application: Application | None = None
         self._healed: list[NodeHost] = []
         """The healed hosts. During the recovery phases, clients connect only to these."""
         self._sent_before = 0
@@ -83,7 +88,7 @@ class World(Cluster):
             self._add_client(only_reads=number > 1 and random.random() < 0.4)
         for _ in range(conditions.readers):
             self._add_client(only_reads=True)
-        counts = counts_by_seed(seed) if conditions == ANY else (conditions.transactors, conditions.scripters)
+        counts = conditions.transactors, conditions.scripters
         self.clients += programs(*counts, seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
         self.clients += extra_clients(
             conditions, self.timeline, seed, self.clock, self.ledger, self._servers, self._usual_pause_us
@@ -91,6 +96,28 @@ class World(Cluster):
         for client in self.clients:
             if isinstance(client, Mixer):
                 client.meets_other_settings = self.settings_differ
+        self._add_application()
+        if conditions.is_prepared:
+            self._prepare()
+
+    def _add_application(self, db: int = 0) -> None:
+        if count := self.conditions.shared_connections:
+            self.application = Application(
+                count, self.seed, self.clock, self.ledger, self._servers, self._usual_pause_us
+            )
+            for connection in self.application.connections:
+                connection.db = db
+                self.clients.append(connection)
+
+    def _prepare(self) -> None:
+        """Ask the leader to prepare the cluster for shards, until it has."""
+        leader = self.leader()
+        if leader is not None and (process := leader.process) is not None:
+            if process.machine.shards.plan is not None:
+                return
+            command = [PREPARE, b"simulated", b"host:1"]
+            leader.enter(process, process.state.replica.client.ask, 0, [command], lambda _replies: None)
+        self.clock.after(SECOND_US, self._prepare)
 
     def _add_client(self, *, only_reads: bool) -> None:
         name, random = f"c{len(self.clients) + 1}", Random(self.random.random())
@@ -108,7 +135,7 @@ class World(Cluster):
         """Run whole cycles until ``virtual_seconds`` have passed. Raises on the first violation or bug."""
         end_us = self.clock.now_us + int(virtual_seconds * SECOND_US)
         garbage = Garbage()
-        with diverted(self._logged), self._closing_at_failure(), self._pausing():
+        with diverted(self._logged), self._closing_at_failure(), replaced(self._replacements()):
             while self.clock.now_us < end_us:
                 self._safety(self.random.randrange(20, 90))
                 if self.random.random() < 0.5:
@@ -116,15 +143,12 @@ class World(Cluster):
                 self._liveness()
                 garbage.after(sum(host.incarnation for host in self.hosts.values()))
 
-    @contextmanager
-    def _pausing(self) -> Iterator[None]:
-        """In a run with pauses, let commands pause after every element."""
-        usual = pausing.PIECE
-        pausing.PIECE = 1 if self.entry_pause_us else usual  # type: ignore[misc]
-        try:
-            yield
-        finally:
-            pausing.PIECE = usual  # type: ignore[misc]
+    def _replacements(self) -> Iterator[tuple[str, object]]:
+        """Yield the globals of the product that have other values in this run."""
+        yield from self.conditions.thresholds
+        yield POP_FUNCTION, recording_pop(self.clients)
+        if self.entry_pause_us:
+            yield PIECE, 1
 
     def close(self) -> None:
         """Close the sockets of a run that has ended."""
@@ -158,24 +182,44 @@ class World(Cluster):
         self._healed = []
         self._set_pause(0)
         self._has_faults = True
+        if (stress := self.conditions.stress) is not None:
+            self._run_stress(stress)
+            seconds //= 3
         self._next_fault()
         self.clock.run_until(self.clock.now_us + seconds * SECOND_US)
         self._has_faults = False
+
+    def _run_stress(self, stress: Stress) -> None:
+        self.trace("-- stress: %s", ", ".join(stress.faults))
+        end_us = self.clock.now_us + stress.seconds * SECOND_US
+        self._set_pause(stress.pause_us)
+        while self.clock.now_us < end_us:
+            self.clock.run_until(self.clock.now_us + 1 + int(self.random.expovariate(1 / stress.fault_mean_us)))
+            self._inject_under_load(self.random.choice(stress.faults))
+        self._set_pause(0)
 
     def _next_fault(self) -> None:
         self.clock.after(1 + int(self.random.expovariate(1 / self.fault_mean_us)), self._fault)
 
     def _fault(self) -> None:
-        if not self._has_faults:
-            return
-        kind = self.random.choice(self.fault_kinds)
-        if FAULTS[kind](self):
+        if self._has_faults:
+            self._inject_under_load(self.random.choice(self.fault_kinds))
+            self._next_fault()
+
+    def _inject_under_load(self, kind: str) -> None:
+        """Inject a fault while the application has calls in flight. At a random time it would rarely meet one."""
+        if self.application is None:
+            self._inject(kind)
+        else:
+            self.clock.after(self.random.randrange(self.application.burst()), self._inject, kind)
+
+    def _inject(self, kind: str) -> None:
+        if self._has_faults and FAULTS[kind](self):
             self.counts[kind] += 1
             self.trace("fault: %s", kind)
-            if self.random.random() < self._burst_share:
+            if self.random.random() < self._burst_share and self.conditions.stress is None:
                 self._set_pause(BURST_PAUSE_US)
                 self.clock.after(BURST_US, self._calm)
-        self._next_fault()
 
     def _set_pause(self, pause_us: int) -> None:
         for client in self.clients:
@@ -244,10 +288,7 @@ class World(Cluster):
         self._heal(self.members())
         written = self.ledger.answered_writes
         self._until(CORE_SECONDS, lambda: self.ledger.answered_writes > written, "the healed cluster takes no write")
-        # Stop new operations, so that the histories can be completed and the nodes reach the same index.
-        for client in self.clients:
-            client.is_closing = True
-        self.ledger.close_all()
+        self._stop_clients()
         self._until(HEAL_SECONDS, self._has_converged, "the healed cluster does not converge")
         self._compare()
         check_lifetime(self)
@@ -255,6 +296,17 @@ class World(Cluster):
         settle("every call is answered", self._unanswered, self.clock, self._leading_machine)
         for client in self.clients:
             client.is_closing = False
+
+    def _stop_clients(self) -> None:
+        """Stop new operations, so that the histories can be completed and the nodes reach the same index."""
+        for client in self.clients:
+            client.is_closing = True
+        self.ledger.close_all()
+        deadline_us = self.clock.now_us + HEAL_SECONDS * SECOND_US
+        while self.application is not None and (complaint := self.application.unanswered()):
+            if self.clock.now_us >= deadline_us:
+                raise RuleBroken("every call is answered", complaint)
+            self.clock.run_until(self.clock.now_us + 100_000)
 
     def _until(self, seconds: int, holds: Callable[[], bool], complaint: str) -> None:
         deadline_us = self.clock.now_us + seconds * SECOND_US

@@ -14,7 +14,8 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, PairsReply, Status
 from kvservice.simulation.answers import answer_of, answers_of
 from kvservice.simulation.collection_models import ERROR
 from kvservice.simulation.models import READS, STEPS
-from kvservice.simulation.workloads import WORKLOADS, types_by_seed, unchecked_collection_command
+from kvservice.simulation.seeds import conditions_of
+from kvservice.simulation.workloads import WORKLOADS, unchecked_collection_command
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.simulation.modelled_store import ModelledStore
 
@@ -75,7 +76,7 @@ def test_chores_on_collections_are_commands_of_redis(oracle: Oracle) -> None:
 
 
 def test_some_seeds_have_keys_of_every_type() -> None:
-    assert {types_by_seed(seed) for seed in range(10)} == {("string",), tuple(WORKLOADS)}
+    assert {conditions_of(seed).types for seed in range(30)} > {("string",), tuple(WORKLOADS)}
 
 
 def test_an_answer_reads_the_same_in_whatever_form_it_comes() -> None:

@@ -1,0 +1,70 @@
+"""Draws the conditions of an ordinary run from its seed: the clients, the nodes' options and the small thresholds.
+
+Guarantees: every field of `Conditions` that a test can set is drawn by some seeds. Workloads are combined freely,
+unless the check of one cannot hold beside another.
+Leaves to the caller: drawing what stays open, such as the number of nodes and most faults (simulation/world).
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any, Final
+
+from kvservice.simulation.conditions import Conditions, Stress
+from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES
+from kvservice.simulation.workloads import WORKLOADS
+
+BLOCKING_WORKLOADS: Final = ("takers", "workers", "workers", "consumers", "stream_workers")
+"""A run has at most one, because their checks count all blocked clients."""
+OTHER_WORKLOADS: Final = ("lockers", "rangers", "swappers", "cachers", "publishers", "watchers", "field_clients")
+FAULTS_OF_TAKERS: Final = ("transfer", "kill", "wipe", "lost write")
+"""Under partitions and pauses an element may be delivered twice (simulation/queues)."""
+STRESS_FAULTS: Final = (
+    *("transfer", "partition", "slow link") * 3,
+    *("kill", "pause", "reset", "slow disk", "snapshot", "members", "pause at a write", "long absence"),
+)
+"""Mostly those after which the cluster soon serves again, so that many fit into a few seconds."""
+
+
+def conditions_of(seed: int) -> Conditions:
+    """Return the conditions of an ordinary run with one shard."""
+    random = Random(f"{seed} workloads")
+    drawn: dict[str, Any] = {name: random.choice((0, 0, 1, 3)) for name in ("readers", "transactors")}
+    if random.random() < 0.2:
+        # The other clients have commands whose keys are in several slots.
+        drawn |= {"is_prepared": True, "shared_connections": random.randint(3, 6)}
+    else:
+        drawn |= {"scripters": random.choice((0, 0, 1, 3)), "mixers": random.choice((0, 3))}
+        drawn["evicts"] = drawn["mixers"] > 0 and random.random() < 0.3
+        # Their checks would take an evicted key for a lost one.
+        if not drawn["evicts"] and random.random() < 0.8:
+            drawn[random.choice(OTHER_WORKLOADS)] = 3
+        if not drawn["evicts"] and random.random() < 0.6:
+            drawn[random.choice(BLOCKING_WORKLOADS)] = 3
+    if "takers" in drawn:
+        drawn["faults"] = tuple(random.sample(FAULTS_OF_TAKERS, random.randint(1, 3)))
+    if random.random() < 0.7:
+        faults = random.choices(drawn.get("faults", STRESS_FAULTS), k=random.randint(1, 3))
+        pause_us, seconds = random.choice(((40_000, 4), (150_000, 8), (600_000, 15)))
+        drawn["stress"] = Stress(tuple(faults), random.choice((200_000, 500_000)), pause_us, seconds)
+    drawn |= random.choice(({}, {}, {}, {"lease": True}, {"check_quorum": False}))
+    drawn["patient"] = ("n2",) if random.random() < 0.2 else ()
+    return with_options_by_seed(Conditions(), seed)._replace(**drawn)
+
+
+def with_options_by_seed(conditions: Conditions, seed: int) -> Conditions:
+    """Draw what runs with and without shards have in common."""
+    random = Random(f"{seed} options")
+    share = random.choice((0.0, 0.2, 0.6))
+    # Long replies meet nearly every other path, so more runs have them.
+    names = [name for name in SMALL_VALUES if random.random() < (2 * share if name == LONG_REPLY else share)]
+    return conditions._replace(
+        thresholds=tuple((name, random.choice(SMALL_VALUES[name])) for name in names),
+        types=random.choice((("string",), tuple(WORKLOADS), ("string", random.choice([*WORKLOADS][1:])))),
+        fronts=random.random() < 0.7,
+        settings_differ=random.random() < 0.6,
+        stale_nodes=random.random() < 0.1,
+        entry_pause_us=random.choice((0, 0, 0, 0, 200, 2_000)),
+        cut_off_ms=random.choice((None, 300, 1_000)),
+        shared_connections=random.choice((0, 1, 3)),
+    )
