@@ -29,7 +29,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from statistics import median
 from time import process_time
 from types import ModuleType
 from typing import Final, NamedTuple
@@ -54,6 +53,8 @@ from tests.simulation import (
     planted_in_scripts,
     planted_in_transactions,
 )
+from tests.simulation.ordinary_search import Bug, main
+from tests.simulation.planted_in_shards import MISTAKES
 
 Plant = Callable[[], AbstractContextManager[None]]
 
@@ -291,52 +292,6 @@ EXPECTED: Final = {
     ),
 }
 
-ONLY_WHERE: Final = frozenset(name for name, expected in EXPECTED.items() if expected.conditions.lease) | {
-    # These need a leader without check-quorum.
-    "reads by answers to an earlier round",
-    "confirms reads with two of five",
-    # This needs a single node.
-    "replays entries by new databases",
-    # These need takers, which cannot run with partitions. Workers excuse a lost element whenever they give up a pop.
-    "keeps what came too late for a client",
-    "drops a pop at its handover",
-    # This needs a node that misses a pop and then receives a snapshot while its worker still waits.
-    "pops again after a snapshot",
-}
-"""Bugs that are looked for under their own conditions only, because ordinary runs have those rarely or never."""
-FIRST_WIDE_SEED: Final = {
-    "counts a removed leader": 124,
-    "joint counts as one set": 68,
-    "does not match logs": 242,
-    "commits what the leader did not send": 17,
-    "remembers the match of another term": 75,
-    "reads without a round": 122,
-    "reads before the no op is committed": 757,
-    "repeats writes of unknown outcome": 829,
-    "shows the writes of a paused script": 17,
-    "runs scripts before the log is applied": 17,
-    "wakes no client after a script": 385,
-    "lets clients wait twice after a failover": 70,
-    "confirms what came too late for a consumer": 34,
-    "keeps what it moves": 27,
-    "loses messages while it follows": 41,
-    "tells messages as they are sent": 40,
-    "begins its history before its snapshot": 45,
-    "counts places of changes by itself": 47,
-    "reads behind an entry that was proposed before": 525,
-    "revives a forgotten watch": 107,
-    "evicts without looking again": 829,
-    "takes replies for commands when it comes to lead": 19,
-    "reads join a request that is sent": 783,
-    "reads before the read index is applied": 518,
-    "expires keys inside a paused entry": 167,
-    "applies entries by its own databases": 13,
-}
-"""For bugs that few ordinary runs find, a seed that does. If it misses after a change, the search goes on from it."""
-WIDE_RUNS: Final = 1000
-"""The rarest bugs take several hundred runs."""
-WIDE_SECONDS: Final = 120.0
-
 
 class Catch(NamedTuple):
     """The result of a search for a planted bug. ``failure`` is None if it was not found."""
@@ -351,11 +306,8 @@ class Catch(NamedTuple):
     """The last failure that did not count, such as an exception in a planted bug that no longer fits the code."""
 
 
-def catch(name: str, seeds: Iterable[int], virtual_seconds: float, *, anywhere: bool = False) -> Catch:
-    """Run seeds with a bug until one fails with the expected violation.
-
-    With ``anywhere``, the conditions are not the bug's own, and another invariant may be the first to break.
-    """
+def catch(name: str, seeds: Iterable[int], virtual_seconds: float) -> Catch:
+    """Run seeds with a bug until one fails with the expected violation."""
     expected = EXPECTED[name]
     runs = seed = 0
     virtual = 0.0
@@ -363,13 +315,12 @@ def catch(name: str, seeds: Iterable[int], virtual_seconds: float, *, anywhere: 
     found = other = None
     with PLANTED_BUGS[name]():
         for seed in seeds:
-            report = simulate(seed, virtual_seconds, ANY if anywhere else expected.conditions)
+            report = simulate(seed, virtual_seconds, expected.conditions)
             runs += 1
             virtual += report.virtual_seconds
             if (failure := report.failure) is None:
                 continue
-            is_exception = bool(failure.detail) or failure.reason.startswith("no internal error")
-            if failure.reason.startswith(expected.violation) or (anywhere and not is_exception):
+            if failure.reason.startswith(expected.violation):
                 found = failure
                 break
             other = failure
@@ -387,28 +338,6 @@ def line_of(caught: Catch) -> str:
     )
 
 
-def summary(all_caught: list[Catch]) -> str:
-    """Return how many were found, and how soon, as one line."""
-    found = [caught for caught in all_caught if caught.failure is not None]
-    return (
-        f"{len(found)} of {len(all_caught)} planted bugs found; median to find one:"
-        f" {median(caught.virtual_seconds for caught in all_caught):.0f} virtual s,"
-        f" {median(caught.processor_seconds for caught in all_caught):.2f} s of a processor;"
-        f" {sum(caught.processor_seconds for caught in all_caught):.0f} s for all"
-    )
-
-
-def search_anywhere() -> int:
-    """Look for each bug in ordinary runs, print each result, and return how many bugs were not found."""
-    all_caught: list[Catch] = []
-    for name in PLANTED_BUGS:
-        first = FIRST_WIDE_SEED.get(name, 0)
-        caught = catch(name, range(first, first + WIDE_RUNS), WIDE_SECONDS, anywhere=name not in ONLY_WHERE)
-        all_caught.append(caught)
-        print(line_of(caught), flush=True)
-    print(summary(all_caught))
-    return sum(caught.failure is None for caught in all_caught)
-
-
 if __name__ == "__main__":
-    sys.exit(f"{missed} were not found" if (missed := search_anywhere()) else 0)
+    of_one_shard = {name: Bug(plant, EXPECTED[name].violation) for name, plant in PLANTED_BUGS.items()}
+    sys.exit(main(of_one_shard | {name: Bug(each.plant, each.rules, shards=3) for name, each in MISTAKES.items()}))

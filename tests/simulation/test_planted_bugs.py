@@ -1,7 +1,8 @@
-"""The simulator finds every bug that is planted; `python -m tests.simulation.planted_bugs` prints how soon."""
+"""The simulator finds every bug that is planted, under conditions that are known to show it."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from unittest.mock import patch
 
 import pytest
@@ -11,8 +12,9 @@ from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
 from replication.core import follower
+from tests.simulation.ordinary_search import Bug, search
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import EXPECTED, FIRST_WIDE_SEED, ONLY_WHERE, PLANTED_BUGS, catch, line_of
+from tests.simulation.planted_bugs import EXPECTED, PLANTED_BUGS, catch, line_of
 
 SEEDS_MAX = 60
 SECONDS = 30.0
@@ -42,17 +44,32 @@ def test_the_simulator_finds_a_planted_bug(name: str) -> None:
     check_that_it_is_found(name)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "conditions"), RUNS, ids=RUNS.values())
 def test_the_same_run_passes_without_the_bug(seed: int, conditions: Conditions) -> None:
     check_run_without_a_bug(seed, conditions)
 
 
+@pytest.mark.nightly
 def test_a_planted_bug_with_a_wrong_signature_does_not_count_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
     name = "acknowledges before durable"
     monkeypatch.setitem(PLANTED_BUGS, name, lambda: patch.object(follower, "send_acknowledgement", lambda: None))
     with pytest.raises(AssertionError, match=r"NOT FOUND in 60 runs; instead TypeError: .* takes 0 positional"):
         check_that_it_is_found(name)
-    assert catch(name, range(3), SECONDS, anywhere=True).failure is None
+    progress, _ = search({name: Bug(PLANTED_BUGS[name], EXPECTED[name].violation)}, range(3), 300, 1)
+    assert (progress[name].runs, progress[name].found) == (3, None)
+
+
+@pytest.mark.nightly
+def test_the_search_counts_a_failure_only_if_the_seed_passes_without_the_bug() -> None:
+    plant = PLANTED_BUGS["acknowledges alone"]
+    progress, unplanted = search({"bug": Bug(plant, "quorum")}, range(3), 300, 1)
+    assert progress["bug"].found
+    assert not unplanted
+    with plant():
+        progress, unplanted = search({"harmless": Bug(nullcontext, "quorum")}, range(3), 300, 1)
+    assert not progress["harmless"].found
+    assert unplanted
 
 
 def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
@@ -66,5 +83,3 @@ def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
 def test_every_planted_bug_declares_the_violation_that_it_causes() -> None:
     assert len(PLANTED_BUGS) >= 25
     assert {name for name, expected in EXPECTED.items() if expected.violation} == set(PLANTED_BUGS)
-    assert PLANTED_BUGS.keys() >= ONLY_WHERE
-    assert FIRST_WIDE_SEED.keys() <= PLANTED_BUGS.keys() - ONLY_WHERE
