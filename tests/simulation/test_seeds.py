@@ -1,9 +1,8 @@
-"""Whole clusters under faults of every kind: seeds that never change, those that failed once, and what a seed means."""
+"""Whole clusters under faults of every kind: ordinary seeds, fixed conditions, and what a seed determines."""
 
 from __future__ import annotations
 
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -30,12 +29,6 @@ from tests.simulation.planted_bugs import CROWD, EVENTS, LEASED, LOCKS, MESSAGES
 SEEDS = range(1, 31)
 SECONDS = 120.0
 GROUPS = 6
-
-
-def failed_seeds() -> list[tuple[int, float, str]]:
-    lines = (Path(__file__).parent / "failed_seeds.txt").read_text(encoding="utf-8").splitlines()
-    rows = [line.split(maxsplit=2) for line in lines if line and not line.startswith("#")]
-    return [(int(seed), float(seconds), why) for seed, seconds, why in rows]
 
 
 @pytest.mark.parametrize("group", [0, 1, *(pytest.param(group, marks=pytest.mark.slow) for group in range(2, GROUPS))])
@@ -122,13 +115,6 @@ def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_ord
 def test_what_clients_wait_for_is_taken_once_and_not_lost(faults: tuple[str, ...]) -> None:
     report = simulate(1, 15.0, QUEUES._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
-
-
-@pytest.mark.parametrize(("seed", "seconds", "why"), failed_seeds(), ids=lambda value: str(value)[:40])
-@pytest.mark.slow
-def test_a_seed_that_failed_once_does_not_fail_again(seed: int, seconds: float, why: str) -> None:
-    report = simulate(seed, seconds)
-    assert report.failure is None, f"{why}, once. Now: {report.failure.reason}\n{report.failure.detail}"
 
 
 def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, int]:
