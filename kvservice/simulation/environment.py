@@ -19,7 +19,7 @@ from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.mixers import MAXMEMORY
 from kvservice.simulation.network import Network, Weather
-from kvservice.simulation.rules import Rules
+from kvservice.simulation.rules import RuleBroken, Rules
 from kvservice.simulation.timeline import Timeline
 from kvservice.simulation.workloads import WORKLOADS
 from replication.core.membership import Configuration
@@ -118,6 +118,14 @@ class Environment(ABC, Generic[H]):
     def events(self) -> list[str]:
         """Return the newest events as text."""
         return [f"{now_us / SECOND_US:12.6f}  {text % details}" for now_us, text, details in self._events]
+
+    def defect(self, text: str, cause: object) -> None:
+        """Fail the run in an event of its own, where no ``except`` of the product can hide the failure."""
+
+        def fail() -> None:
+            raise RuleBroken("no internal error", text) from (cause if isinstance(cause, BaseException) else None)
+
+        self.clock.after(0, fail)
 
     def count(self, what: str) -> None:
         """Count an event."""

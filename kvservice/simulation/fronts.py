@@ -75,6 +75,7 @@ class SimulatedFront:
         self._gate = Gate(state.connections, self._limits, cast("Any", self))
         self._gate.poll_ns_max = ENDLESS_NS
         self._gate.config_changed()
+        self.check_invariants = self._gate.check_invariants
         state.replica.runner.on_answered.append(self._flush)
         router, enqueue = state.replica.router, state.replica.router.enqueue_command_batch
 

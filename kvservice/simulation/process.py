@@ -283,8 +283,10 @@ class Process:
         self.world.clock.after(int(seconds * 1_000_000), self.host.enter, self, act)
 
     def settle(self) -> None:
-        """After each event: schedule the next tick that has work, and start any queued disk write. Hot path."""
+        """After each event: check the sessions, schedule the next tick that has work, and start a write. Hot path."""
+        self.state.connections.check_invariants()
         if self.front is not None:
+            self.front.check_invariants()
             self.front.settle()
         if not self.is_up:
             return

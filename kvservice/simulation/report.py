@@ -11,6 +11,7 @@ from time import process_time
 from traceback import format_exception
 from typing import Final, NamedTuple
 
+from kvservice.dispatch.defects import SessionFailedError
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
@@ -74,11 +75,12 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
     try:
         with collecting_rarely():
             world.run(virtual_seconds)
-    except RuleBroken as broken:
-        failure = _failure(world, str(broken), "")
-    except Exception as error:
-        detail = "".join(format_exception(error))
-        failure = _failure(world, f"{type(error).__name__}: {error}", detail)
+    except Exception as raised:
+        error = (raised.__cause__ or raised) if isinstance(raised, SessionFailedError) else raised
+        if isinstance(error, RuleBroken):
+            failure = _failure(world, str(error), "".join(format_exception(error.__cause__)) if error.__cause__ else "")
+        else:
+            failure = _failure(world, f"{type(error).__name__}: {error}", "".join(format_exception(error)))
     world.close()
     ledger = world.ledger
     return Report(

@@ -175,7 +175,7 @@ class World(Cluster):
         if event in (Event.DAMAGE_FOUND, Event.DAMAGE_SET_ASIDE):
             self.acting.finds_damage(str(fields["error"]))
         elif event in (Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED):
-            raise RuleBroken("no internal error", f"{self.acting.name} logs {event}: {fields}")
+            self.defect(f"{self.acting.name} logs {event}: {fields}", fields.get("exc_info"))
 
     def _safety(self, seconds: int) -> None:
         self.trace("-- anything may fail: %s", ", ".join(self.fault_kinds))
