@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from kvservice.dispatch import router
 from kvservice.dispatch.batch import Batch
 from kvservice.dispatch.forwarding import forwarder
 from kvservice.dispatch.forwarding.forwarded import RemoteSession
@@ -323,7 +322,6 @@ def lets_later_calls_overtake() -> Planted:
     """Calls of one caller go two ways at once."""
     with (
         patch.object(Router, "may_write", lambda _router, _session: True),
-        patch.object(router, "NO_LANE", 0),
         patch.object(forwarder, "arrival", lambda item: -item[1].since_ns),
     ):
         yield

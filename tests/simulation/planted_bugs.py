@@ -35,6 +35,7 @@ from typing import Final, NamedTuple
 
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.report import Failure, simulate
+from kvservice.simulation.thresholds import LONG_REPLY
 from tests.simulation import (
     planted_around_core,
     planted_between_paths,
@@ -50,6 +51,7 @@ from tests.simulation import (
     planted_in_queues,
     planted_in_ranges,
     planted_in_replication,
+    planted_in_requests,
     planted_in_scripts,
     planted_in_transactions,
 )
@@ -84,6 +86,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_followers)
     | _plants(planted_in_fronts)
     | _plants(planted_in_local_state)
+    | _plants(planted_in_requests)
 )
 
 
@@ -133,6 +136,7 @@ ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
+SHARED: Final = Conditions(3, ("transfer",), 200_000, 2_000_000, fronts=True, shared_connections=6)
 
 
 class Expected(NamedTuple):
@@ -289,6 +293,17 @@ EXPECTED: Final = {
     "applies entries by its own databases": Expected("equal states", DIFFERING),
     "replays entries by new databases": Expected(
         "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000)
+    ),
+    "returns a partly applied call": Expected(("applied once", "linearizability"), SHARED._replace(is_prepared=True)),
+    "does not close a released connection": Expected(
+        "AssertionError: a connection that has all its replies", SHARED._replace(faults=("partition",), cut_off_ms=300)
+    ),
+    "never sends the long reply of a paused entry": Expected(
+        "every call is answered",
+        SHARED._replace(nodes=1, entry_pause_us=200, thresholds=((LONG_REPLY, 2),), types=("set",)),
+    ),
+    "logs replies under an earlier call": Expected(
+        ("applied once", "linearizability", "invalid command", "AssertionError"), SHARED._replace(faults=("reset",))
     ),
 }
 

@@ -12,6 +12,7 @@ from typing import cast
 from unittest.mock import patch
 
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.undelivered import UndeliveredElements
 from kvservice.protocol.reply import MapReply, Reply
 from kvservice.simulation.consumers import GROUP, KEY
 from kvservice.state_machine.machine import Machine
@@ -21,7 +22,7 @@ from kvservice.state_machine.tables.blocked_clients import LEFT, BlockedClientTa
 @contextmanager
 def keeps_what_came_too_late_for_a_client() -> Iterator[None]:
     """What a client was given that had left is nobody's."""
-    with patch.object(BlockedClients, "give_back", lambda *_given: None):
+    with patch.object(UndeliveredElements, "put_back", lambda *_given: None):
         yield
 
 

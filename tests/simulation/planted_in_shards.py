@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from kvservice.commands.internal import shard_moves, shard_plans
-from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.undelivered import UndeliveredElements
 from kvservice.dispatch.scripts import runs
 from kvservice.shards import relay
 from kvservice.shards.fencing import Fencing
@@ -114,7 +114,7 @@ def _keeps_late_elements() -> Iterator[None]:
     """The owner is not told either, so that this does not depend on a race."""
     with (
         patch.object(relay.Relay, "_control", lambda *_arguments: None),
-        patch.object(BlockedClients, "give_back", lambda *_given: None),
+        patch.object(UndeliveredElements, "put_back", lambda *_given: None),
     ):
         yield
 

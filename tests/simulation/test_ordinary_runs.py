@@ -1,0 +1,68 @@
+"""What ordinary seeds draw, and the checks that every run has."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from kvservice.commands.base import sliced_reads
+from kvservice.commands.lists import positions
+from kvservice.dispatch.connections import Connections
+from kvservice.gateway.gate import Gate, is_built
+from kvservice.node.commands.registry import TABLE
+from kvservice.observability.logs import Event, Log
+from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.queues import Queue
+from kvservice.simulation.report import simulate
+from kvservice.simulation.seeds import conditions_of
+from kvservice.simulation.state import SimulatedState
+from kvservice.simulation.thresholds import SMALL_VALUES, replaced
+from kvservice.state_machine.machine import Machine
+
+
+def test_ordinary_seeds_draw_every_condition_and_threshold():
+    drawn = [conditions_of(seed) for seed in range(200)]
+    unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
+    drawn_by_the_world = {"nodes", "fault_mean_us", "pause_us", "first_level"}
+    assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients"}
+    assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
+
+
+def test_thresholds_change_in_importing_modules_and_are_restored():
+    usual = sliced_reads.LONG_FROM
+    with replaced((name, 7) for name in SMALL_VALUES):
+        assert sliced_reads.LONG_FROM == positions.LONG_FROM == 7
+    assert sliced_reads.LONG_FROM == positions.LONG_FROM == usual
+
+
+@pytest.mark.parametrize("event", [Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED])
+def test_a_logged_defect_fails_the_run_even_where_exceptions_are_caught(event, monkeypatch):
+    def log_defect(_state):
+        with suppress(Exception):
+            Log("server").error(event, error="planted")
+
+    monkeypatch.setattr(SimulatedState, "housekeep", log_defect)
+    assert simulate(0, 1.0, Conditions(1)).failure.reason.startswith("no internal error")
+
+
+@pytest.mark.parametrize("owner", [Connections, Gate] if is_built() else [Connections])
+def test_a_broken_invariant_fails_the_run(owner, monkeypatch):
+    is_broken = []
+
+    def check(_self):
+        assert not is_broken, "planted"
+
+    monkeypatch.setattr(owner, "check_invariants", check)
+    monkeypatch.setattr(SimulatedState, "housekeep", lambda _state: is_broken.append(True))
+    assert simulate(0, 1.0, Conditions(3, fronts=True)).failure.reason.startswith("AssertionError: planted")
+
+
+@pytest.mark.parametrize(("unknown", "is_lost"), [(b"last", False), (b"earlier", True), (b"other", True)])
+def test_a_missing_element_is_excused_only_by_the_last_pop_that_took_it(unknown, is_lost):
+    queue = Queue(b"queue")
+    queue.pushed.add(b"1")
+    queue.pops[b"1"] = [(5, b"earlier"), (9, b"last")]
+    queue.excuses[unknown] = lambda: True
+    assert queue.check(Machine(TABLE, 1, Random), 0).startswith("lost") is is_lost
