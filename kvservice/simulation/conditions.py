@@ -80,6 +80,8 @@ class Conditions(NamedTuple):
     """After how long without a leader a node fails its commands and sends its clients away."""
     thresholds: tuple[tuple[str, int], ...] = ()
     """Other values for constants of the product (simulation/thresholds)."""
+    fault_seconds: int | None = None
+    """The length of each phase of faults."""
     stress: Stress | None = None
 
 

@@ -107,7 +107,9 @@ class Popper(Client):
             return []
         number = self._request_number + 1
         if self._random.random() < IMPATIENT_SHARE:
-            self._clock.after(self._random.randrange(PATIENCE_US), self._timed_out, number)
+            # The shorter time ends while the pop is on its way to the log.
+            patience_us = self._random.choice((PATIENCE_US, PATIENCE_US // 100))
+            self._clock.after(self._random.randrange(patience_us), self._timed_out, number)
         self._pop_name = b"{%b}%b.%d" % (self.queue.key, self.name.encode(), number)
         self._restores = self._server.restores
         return [(None, [b"BLPOP", self.queue.key, self._pop_name, self._random.choice(self.timeouts)])]

@@ -137,7 +137,7 @@ class World(Cluster):
         garbage = Garbage()
         with diverted(self._logged), self._closing_at_failure(), replaced(self._replacements()):
             while self.clock.now_us < end_us:
-                self._safety(self.random.randrange(20, 90))
+                self._safety(self.conditions.fault_seconds or self.random.randrange(20, 90))
                 if self.random.random() < 0.5:
                     self._core()
                 self._liveness()

@@ -118,7 +118,7 @@ FORGETFUL: Final = Conditions(
 
 TRANSACTIONS: Final = Conditions(3, ("transfer", "kill", "partition"), 400_000, 100_000, transactors=4)
 SCRIPTS: Final = TRANSACTIONS._replace(transactors=0, scripters=4)
-QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4)
+QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4, fault_seconds=12)
 MESSAGES: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, publishers=3)
 EVENTS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, watchers=4)
 LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "snapshot"), 700_000, 100_000, lockers=5)
@@ -136,7 +136,7 @@ ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
-SHARED: Final = Conditions(3, ("transfer",), 200_000, 2_000_000, fronts=True, shared_connections=6)
+SHARED: Final = Conditions(3, ("transfer",), 200_000, 2_000_000, fronts=True, shared_connections=6, fault_seconds=12)
 
 
 class Expected(NamedTuple):
@@ -149,6 +149,9 @@ class Expected(NamedTuple):
     seed: int = 0
     """The seed that is known to find it. If a change of the code makes this one miss, the search goes on from here."""
 
+
+REPEATED: Final = ("linearizability", "AssertionError: a call is sent again")
+"""The product's own assertion may notice a repeated write before a client does."""
 
 EXPECTED: Final = {
     "acknowledges before durable": Expected("durable acknowledgment"),
@@ -217,7 +220,7 @@ EXPECTED: Final = {
     "followers read their own state": Expected("linearizability", CUT_OFF),
     # At later levels the log tells what became of a call whose stream broke.
     "forwards twice": Expected(
-        "linearizability", Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
+        REPEATED, Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
     ),
     "answers callers out of order": Expected("linearizability", FALLING),
     "concludes too early that nothing was applied": Expected(
@@ -306,6 +309,26 @@ EXPECTED: Final = {
         ("applied once", "linearizability", "invalid command", "AssertionError"), SHARED._replace(faults=("reset",))
     ),
 }
+
+
+COSTLY: Final = frozenset(
+    {name for name, expected in EXPECTED.items() if expected.seed > 2 or expected.conditions.nodes == 5}
+    | {
+        "reads without a round",
+        "reads by answers to an earlier round",
+        "reads before the no op is committed",
+        "forwards twice",
+        "keeps the writes of a killed script",
+        "redoes scripts without their listeners",
+        "begins its history before its snapshot",
+        "ends no lease after a failover",
+        "keeps the deadline of an overwritten field",
+        "pops again after a snapshot",
+        "retries a refused command batch twice",
+        "remembers what each node has read",
+    }
+)
+"""Bugs that need five nodes, a rare seed or a long run. Only `make nightly` searches for them."""
 
 
 class Catch(NamedTuple):

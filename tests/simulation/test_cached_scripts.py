@@ -13,6 +13,7 @@ from kvservice.simulation.world import World
 CACHING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, cachers=4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_level", [None, 2])
 def test_no_cache_stays_stale(first_level):
     world = World(1, CACHING._replace(first_level=first_level))
@@ -20,6 +21,7 @@ def test_no_cache_stays_stale(first_level):
     assert sum(client.invalidations for client in world.clients if isinstance(client, Cacher)) > 20
 
 
+@pytest.mark.nightly
 def test_a_follower_that_ignores_what_scripts_have_read_is_found(monkeypatch):
     monkeypatch.setattr(ForwardedReads, "received", lambda _self, _report: None)
     failure = simulate(1, 15.0, CACHING).failure

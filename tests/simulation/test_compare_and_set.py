@@ -13,6 +13,7 @@ from kvservice.simulation.world import World
 SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, swappers=4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_level", [None, 2])
 def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
     world = World(1, SWAPPING._replace(first_level=first_level))
@@ -22,6 +23,7 @@ def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
     assert known.count > 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("module", [strings, conditions], ids=["SET", "DELEX"])
 def test_a_comparison_that_always_holds_is_found(module: object, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "holds", lambda _comparison, _operand, value: value is not None)

@@ -38,6 +38,11 @@ def run(seed):
 
 
 @pytest.mark.slow
+def test_a_diverged_node_of_three_is_repaired():
+    assert any(run(seed)["repairs finished"] for seed in range(0, 40, 4))
+
+
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_nodes_that_diverge_are_contained_and_repaired_and_no_answer_is_wrong():
     counts = sum(map(run, range(SEEDS)), Counter())
@@ -70,7 +75,7 @@ def skips_the_entries_behind_the_snapshot():
     return patch.object(ReloadedMachine, "note", note)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     ("bug", "words"),

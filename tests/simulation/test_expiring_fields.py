@@ -32,7 +32,7 @@ RUNS = {
 @pytest.mark.slow
 def test_a_field_expires_at_one_place_of_the_log_and_never_returns(name, monkeypatch):
     monkeypatch.setattr(pausing, "PIECE", 1)
-    world = World(2, RUNS[name])
+    world = World(2, RUNS[name]._replace(fault_seconds=15))
     world.run(15.0)
     hashes = hashes_of(world.clients)
     assert hashes.checked > 100

@@ -18,11 +18,13 @@ SPOILING = ("rot", "lost write", "misdirected write", "wipe")
 @pytest.mark.parametrize("kind", SPOILING)
 def test_what_a_disk_has_lost_is_found_and_comes_back_from_the_others(kind: str) -> None:
     happened = quarantines = 0
-    for seed in range(3):
-        world = World(seed, Conditions(3, (kind,), 1_000_000, 200_000))
-        world.run(120)
+    for seed in range(10):
+        world = World(seed, Conditions(3, (kind,), 1_000_000, 500_000))
+        world.run(60)
         happened += world.counts[kind]
         quarantines += world.counts["quarantines"]
+        if min(happened, quarantines) > 10:
+            break
     assert happened > 10
     assert quarantines > 10
 

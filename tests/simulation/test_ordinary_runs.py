@@ -25,7 +25,7 @@ from kvservice.state_machine.machine import Machine
 def test_ordinary_seeds_draw_every_condition_and_threshold():
     drawn = [conditions_of(seed) for seed in range(200)]
     unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
-    drawn_by_the_world = {"nodes", "fault_mean_us", "pause_us", "first_level"}
+    drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
     assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients"}
     assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
 

@@ -14,7 +14,8 @@ from kvservice.simulation.world import World
 from replication.core import follower
 from tests.simulation.ordinary_search import Bug, search
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import EXPECTED, PLANTED_BUGS, catch, line_of
+from tests.simulation.planted_bugs import COSTLY, EXPECTED, PLANTED_BUGS, catch, line_of
+from tests.simulation.planted_in_shards import MISTAKES
 
 SEEDS_MAX = 60
 SECONDS = 30.0
@@ -38,8 +39,10 @@ def check_that_it_is_found(name: str) -> None:
         check_run_without_a_bug(caught.seed, expected.conditions)
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", PLANTED_BUGS)
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.nightly] * (name in COSTLY)) for name in PLANTED_BUGS]
+)
 def test_the_simulator_finds_a_planted_bug(name: str) -> None:
     check_that_it_is_found(name)
 
@@ -73,7 +76,7 @@ def test_the_search_counts_a_failure_only_if_the_seed_passes_without_the_bug() -
 
 
 def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
-    for plant in PLANTED_BUGS.values():
+    for plant in (*PLANTED_BUGS.values(), *(mistake.plant for mistake in MISTAKES.values())):
         with plant():
             pass
     with pytest.raises(AssertionError, match="run has changed"):
@@ -83,3 +86,4 @@ def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
 def test_every_planted_bug_declares_the_violation_that_it_causes() -> None:
     assert len(PLANTED_BUGS) >= 25
     assert {name for name, expected in EXPECTED.items() if expected.violation} == set(PLANTED_BUGS)
+    assert PLANTED_BUGS.keys() > COSTLY

@@ -3,6 +3,8 @@
 import os
 from collections import Counter
 
+import pytest
+
 from kvservice.cluster.promotion import Promotion
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.environment import SECOND_US
@@ -60,6 +62,7 @@ class GrowingWorld(World):
         return self.counts
 
 
+@pytest.mark.nightly
 def test_learners_become_voters_under_faults_and_one_voter_never_becomes_two():
     counts = sum((GrowingWorld(seed).grow() for seed in range(SEEDS)), Counter())
     assert counts["joint configurations"]

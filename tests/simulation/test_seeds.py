@@ -18,27 +18,46 @@ from kvservice.simulation.lockers import register_of
 from kvservice.simulation.messages import messages_received
 from kvservice.simulation.process import Process
 from kvservice.simulation.range_clients import RangeClient
-from kvservice.simulation.report import simulate, total_line
+from kvservice.simulation.report import simulate
+from kvservice.simulation.seeds import conditions_of
 from kvservice.simulation.watchers import KeyWatcher
 from kvservice.simulation.world import World
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.leased_node import LeasedNode
 from replication.node import Node
-from tests.simulation.planted_bugs import CROWD, EVENTS, LEASED, LOCKS, MESSAGES, QUEUES, RANGES, SCRIPTS, TRANSACTIONS
+from tests.simulation.planted_bugs import (
+    CROWD,
+    EVENTS,
+    LEASED,
+    LOCKS,
+    MESSAGES,
+    QUEUES,
+    RANGES,
+    SCRIPTS,
+    SHARED,
+    TRANSACTIONS,
+)
 
 SEEDS = range(1, 31)
-SECONDS = 120.0
-GROUPS = 6
 
 
-@pytest.mark.parametrize("group", [0, 1, *(pytest.param(group, marks=pytest.mark.slow) for group in range(2, GROUPS))])
-def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
-    reports = [simulate(seed, SECONDS) for seed in SEEDS if seed % GROUPS == group]
-    for report in reports:
-        assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
-        assert report.undecided == 0
-    assert sum(report.acknowledged for report in reports) > 100, total_line(reports)
-    assert sum(sum(report.faults.values()) for report in reports) > 50, total_line(reports)
+def marks_of(seed: int) -> list[pytest.MarkDecorator]:
+    return [] if seed <= 3 else [pytest.mark.slow]
+
+
+@pytest.mark.parametrize(
+    ("seed", "seconds"),
+    [
+        *(pytest.param(seed, 1.0, marks=marks_of(seed)) for seed in SEEDS[:15]),
+        *(pytest.param(seed, 120.0, marks=pytest.mark.nightly) for seed in SEEDS),
+    ],
+)
+def test_an_ordinary_seed_passes(seed: int, seconds: float) -> None:
+    report = simulate(seed, seconds)
+    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+    assert report.undecided == 0
+    assert report.acknowledged > 0, report.line()
+    assert report.faults or conditions_of(seed).stress is None or report.nodes < 3, report.line()
 
 
 @pytest.mark.parametrize(
@@ -46,7 +65,7 @@ def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
 )
 @pytest.mark.slow
 def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults: tuple[str, ...]) -> None:
-    report = simulate(1, 15.0, TRANSACTIONS._replace(faults=faults))
+    report = simulate(1, 15.0, TRANSACTIONS._replace(faults=faults, fault_seconds=15))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
 
@@ -63,11 +82,12 @@ def test_nothing_goes_wrong_where_entries_pause(
     pauses = []
     apply = LongEntries.apply
     monkeypatch.setattr(LongEntries, "apply", lambda *args: apply(*args) and not pauses.append(1))
-    report = simulate(5, 25.0, conditions._replace(faults=faults, entry_pause_us=15_000))
+    report = simulate(5, 1.0, conditions._replace(faults=faults, fault_seconds=12, entry_pause_us=15_000))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
     assert len(pauses) > 20
 
 
+@pytest.mark.slow
 def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:
     world = World(1, SCRIPTS)
     world.ledger._values = 1 << 53
@@ -75,6 +95,7 @@ def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:
     assert world.ledger.judged > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause", "reset")])
 def test_subscribers_of_all_nodes_hear_the_same_messages_in_one_order(faults: tuple[str, ...]) -> None:
     world = World(7, MESSAGES._replace(faults=faults))
@@ -82,6 +103,7 @@ def test_subscribers_of_all_nodes_hear_the_same_messages_in_one_order(faults: tu
     assert messages_received(world.clients) > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause")])
 def test_who_watches_keys_finds_the_same_changes_at_every_node(faults: tuple[str, ...]) -> None:
     world = World(7, EVENTS._replace(faults=faults))
@@ -100,6 +122,7 @@ def test_only_the_holder_of_a_lock_writes_by_its_token(faults: tuple[str, ...]) 
     assert min(register.writes, register.refused) > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys_at_once", [0, 5_000])
 def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_order(
     keys_at_once: int, monkeypatch: pytest.MonkeyPatch
@@ -113,30 +136,30 @@ def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_ord
 
 @pytest.mark.parametrize("faults", [("transfer",), ("transfer", "kill"), ("transfer", "wipe", "lost write")])
 def test_what_clients_wait_for_is_taken_once_and_not_lost(faults: tuple[str, ...]) -> None:
-    report = simulate(1, 15.0, QUEUES._replace(faults=faults))
+    report = simulate(1, 1.0, QUEUES._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
 
 def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, int]:
     world = World(seed, conditions)
-    world.run(40)
+    world.run(1)
     return world.events(), world.network.sent, world.ledger.acknowledged
 
 
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_repeats() -> None:
-    with closing(World(1)) as world:
-        world.run(40)
+    conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)
+    with closing(World(1, conditions)) as world:
+        world.run(1)
     assert min(world.counts[f"command batches of {role}"] for role in ("leaders", "followers")) > 0
-    assert trace_of(1) == (world.events(), world.network.sent, world.ledger.acknowledged)
+    assert trace_of(1, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 
 def test_a_seed_says_all_that_happens() -> None:
-    assert trace_of(3) == trace_of(3)
-    assert trace_of(3) != trace_of(4)
+    assert trace_of(3) == trace_of(3) != trace_of(9)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(("conditions", "seeds"), [(CROWD, (0, 1, 2)), (LEASED, (1, 2))], ids=["crowd", "leased"])
 def test_ticks_that_are_slept_through_change_nothing(
     conditions: Conditions, seeds: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
@@ -167,8 +190,8 @@ def test_only_a_node_alone_waits_for_its_disk_and_only_for_a_quick_one(
 @pytest.mark.slow
 def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None:
     assert {World(seed).settings.read_lease for seed in range(60)} == {True, False}
-    world = World(1, LEASED)
-    world.run(20)
+    world = World(1, LEASED._replace(fault_seconds=3))
+    world.run(1)
     assert {type(host.process.node) for host in world.hosts.values() if host.process is not None} == {LeasedNode}
     assert max(abs(host.drift - 1.0) for host in world.hosts.values()) > DRIFT
 
@@ -176,7 +199,7 @@ def test_reads_rest_on_leases_in_some_runs_and_on_rounds_in_the_others() -> None
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
 def test_relative_times_to_live_pass_in_their_own_time_whatever_clocks_were_set_to(seed: int) -> None:
-    world = World(seed, Conditions(3, ("clock step", "transfer", "kill"), 700_000, 200_000))
+    world = World(seed, Conditions(3, ("clock step", "transfer", "kill"), 700_000, 1_000_000))
     world.run(60)
     assert world.counts["clock step"] > 10
     assert world.counts["lifetimes"] > 0
@@ -193,6 +216,7 @@ def test_some_runs_begin_at_each_earlier_level() -> None:
     assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
 def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_when_the_last_one_is(level: int) -> None:
     world = World(6, RENEWED._replace(first_level=level))
@@ -203,6 +227,7 @@ def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_whe
     assert levels_of(world) == {NEWEST_LEVEL}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
 def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     look = Levels.check

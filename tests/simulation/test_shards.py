@@ -29,9 +29,8 @@ RUNS = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", [name if name == "failovers" else pytest.param(name, marks=pytest.mark.slow) for name in RUNS]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RUNS)
 def test_nothing_is_lost_or_repeated_while_slots_move(name):
     world = ShardedWorld(2, RUNS[name])
     with differently_encoded():
@@ -109,6 +108,7 @@ def test_nothing_goes_wrong_with_shards_whatever_fails(seed):
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
 
 
+@pytest.mark.slow
 def test_a_seed_says_all_that_happens_with_shards():
     def trace():
         world = ShardedWorld(1, MOVING._replace(pause_us=500_000, fault_mean_us=2_000_000))
@@ -118,7 +118,7 @@ def test_a_seed_says_all_that_happens_with_shards():
     assert trace() == trace()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MISTAKES)
 def test_the_simulator_finds_a_mistake_of_shards(name):
     mistake = MISTAKES[name]

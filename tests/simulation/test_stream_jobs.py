@@ -22,6 +22,7 @@ def test_each_job_has_one_entry_and_is_finished_once(first_level: int | None) ->
     assert min(jobs.retries, jobs.claims, len(jobs.finished)) > 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("owner", "name", "planted", "rule"),
     [

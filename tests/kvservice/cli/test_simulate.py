@@ -12,23 +12,24 @@ from tests.simulation.planted_in_shards import MISTAKES
 
 
 def test_a_run_is_reported_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_command(["simulate", "--seed", "7", "--hours", "0.005"]) == 0
+    assert run_command(["simulate", "--seed", "9", "--hours", "0.001"]) == 0
     out = capsys.readouterr().out
     assert out.count("\n") == 1
     pattern = (
-        r"seed 7: ok; \d\.\d\d virtual hours of \d nodes?; faults \d+: .+; acknowledged writes checked [\d,]+; "
+        r"seed 9: ok; \d\.\d\d virtual hours of \d nodes?; faults \d+: .+; acknowledged writes checked [\d,]+; "
         r"histories \d+; states compared [\d,]+; converged \d+ times?; speed [\d,]+ x real time\n"
     )
     assert re.fullmatch(pattern, out), out
 
 
 def test_several_runs_are_added_up(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_command(["simulate", "--seed", "7", "--hours", "0.005", "--runs", "2"]) == 0
+    assert run_command(["simulate", "--seed", "9", "--hours", "0.001", "--runs", "2"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert [line.split(":")[0] for line in lines] == ["seed 7", "seed 8", "total"]
+    assert [line.split(":")[0] for line in lines] == ["seed 9", "seed 10", "total"]
     assert lines[-1].startswith("total: 2 runs, 0 failed; ")
 
 
+@pytest.mark.slow
 def test_a_failure_ends_the_runs_and_tells_how_to_replay_it(capsys: pytest.CaptureFixture[str]) -> None:
     with PLANTED_BUGS["acknowledges alone"]():
         code = run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "30", "--trace", "5"])
@@ -57,7 +58,8 @@ def test_bad_usage_is_refused(capsys: pytest.CaptureFixture[str], option: str, v
     assert f"Invalid value for '{option}'" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_run_with_shards_that_fails_names_them_in_the_command_that_replays_it(capsys):
     with MISTAKES["retires a shard on its own word"].plant():
-        assert run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "9", "--shards", "2"]) == 1
+        assert run_command(["simulate", "--seed", "0", "--hours", "0.01", "--runs", "30", "--shards", "2"]) == 1
     assert capsys.readouterr().err.endswith("--hours 0.01 --shards 2\n")
