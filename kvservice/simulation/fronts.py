@@ -23,10 +23,11 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.queues import Pusher, Taker, Worker
 from kvservice.simulation.scripters import Scripter
+from kvservice.simulation.shared_connections import SharedConnection
 from kvservice.simulation.state import ENDLESS_NS, SimulatedState
 from kvservice.simulation.transactors import Transactor
 
-RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker)
+RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, SharedConnection)
 """The clients that send only public commands, and need no more of a reply than RESP2 keeps."""
 ERRORS: Final[dict[str, type[RedanError]]] = {
     "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved,
@@ -74,6 +75,7 @@ class SimulatedFront:
         self._gate = Gate(state.connections, self._limits, cast("Any", self))
         self._gate.poll_ns_max = ENDLESS_NS
         self._gate.config_changed()
+        self.check_invariants = self._gate.check_invariants
         state.replica.runner.on_answered.append(self._flush)
         router, enqueue = state.replica.router, state.replica.router.enqueue_command_batch
 

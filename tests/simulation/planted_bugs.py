@@ -29,13 +29,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from statistics import median
 from time import process_time
 from types import ModuleType
 from typing import Final, NamedTuple
 
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.report import Failure, simulate
+from kvservice.simulation.thresholds import LONG_REPLY
 from tests.simulation import (
     planted_around_core,
     planted_between_paths,
@@ -51,9 +51,12 @@ from tests.simulation import (
     planted_in_queues,
     planted_in_ranges,
     planted_in_replication,
+    planted_in_requests,
     planted_in_scripts,
     planted_in_transactions,
 )
+from tests.simulation.ordinary_search import Bug, main
+from tests.simulation.planted_in_shards import MISTAKES
 
 Plant = Callable[[], AbstractContextManager[None]]
 
@@ -83,6 +86,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_followers)
     | _plants(planted_in_fronts)
     | _plants(planted_in_local_state)
+    | _plants(planted_in_requests)
 )
 
 
@@ -114,7 +118,7 @@ FORGETFUL: Final = Conditions(
 
 TRANSACTIONS: Final = Conditions(3, ("transfer", "kill", "partition"), 400_000, 100_000, transactors=4)
 SCRIPTS: Final = TRANSACTIONS._replace(transactors=0, scripters=4)
-QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4)
+QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4, fault_seconds=12)
 MESSAGES: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, publishers=3)
 EVENTS: Final = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, watchers=4)
 LOCKS: Final = Conditions(3, ("transfer", "kill", "partition", "clock step", "snapshot"), 700_000, 100_000, lockers=5)
@@ -132,6 +136,7 @@ ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
+SHARED: Final = Conditions(3, ("transfer",), 200_000, 2_000_000, fronts=True, shared_connections=6, fault_seconds=12)
 
 
 class Expected(NamedTuple):
@@ -144,6 +149,9 @@ class Expected(NamedTuple):
     seed: int = 0
     """The seed that is known to find it. If a change of the code makes this one miss, the search goes on from here."""
 
+
+REPEATED: Final = ("linearizability", "AssertionError: a call is sent again")
+"""The product's own assertion may notice a repeated write before a client does."""
 
 EXPECTED: Final = {
     "acknowledges before durable": Expected("durable acknowledgment"),
@@ -212,7 +220,7 @@ EXPECTED: Final = {
     "followers read their own state": Expected("linearizability", CUT_OFF),
     # At later levels the log tells what became of a call whose stream broke.
     "forwards twice": Expected(
-        "linearizability", Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
+        REPEATED, Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
     ),
     "answers callers out of order": Expected("linearizability", FALLING),
     "concludes too early that nothing was applied": Expected(
@@ -289,53 +297,38 @@ EXPECTED: Final = {
     "replays entries by new databases": Expected(
         "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000)
     ),
+    "returns a partly applied call": Expected(("applied once", "linearizability"), SHARED._replace(is_prepared=True)),
+    "does not close a released connection": Expected(
+        "AssertionError: a connection that has all its replies", SHARED._replace(faults=("partition",), cut_off_ms=300)
+    ),
+    "never sends the long reply of a paused entry": Expected(
+        "every call is answered",
+        SHARED._replace(nodes=1, entry_pause_us=200, thresholds=((LONG_REPLY, 2),), types=("set",)),
+    ),
+    "logs replies under an earlier call": Expected(
+        ("applied once", "linearizability", "invalid command", "AssertionError"), SHARED._replace(faults=("reset",))
+    ),
 }
 
-ONLY_WHERE: Final = frozenset(name for name, expected in EXPECTED.items() if expected.conditions.lease) | {
-    # These need a leader without check-quorum.
-    "reads by answers to an earlier round",
-    "confirms reads with two of five",
-    # This needs a single node.
-    "replays entries by new databases",
-    # These need takers, which cannot run with partitions. Workers excuse a lost element whenever they give up a pop.
-    "keeps what came too late for a client",
-    "drops a pop at its handover",
-    # This needs a node that misses a pop and then receives a snapshot while its worker still waits.
-    "pops again after a snapshot",
-}
-"""Bugs that are looked for under their own conditions only, because ordinary runs have those rarely or never."""
-FIRST_WIDE_SEED: Final = {
-    "counts a removed leader": 124,
-    "joint counts as one set": 68,
-    "does not match logs": 242,
-    "commits what the leader did not send": 17,
-    "remembers the match of another term": 75,
-    "reads without a round": 122,
-    "reads before the no op is committed": 757,
-    "repeats writes of unknown outcome": 829,
-    "shows the writes of a paused script": 17,
-    "runs scripts before the log is applied": 17,
-    "wakes no client after a script": 385,
-    "lets clients wait twice after a failover": 70,
-    "confirms what came too late for a consumer": 34,
-    "keeps what it moves": 27,
-    "loses messages while it follows": 41,
-    "tells messages as they are sent": 40,
-    "begins its history before its snapshot": 45,
-    "counts places of changes by itself": 47,
-    "reads behind an entry that was proposed before": 525,
-    "revives a forgotten watch": 107,
-    "evicts without looking again": 829,
-    "takes replies for commands when it comes to lead": 19,
-    "reads join a request that is sent": 783,
-    "reads before the read index is applied": 518,
-    "expires keys inside a paused entry": 167,
-    "applies entries by its own databases": 13,
-}
-"""For bugs that few ordinary runs find, a seed that does. If it misses after a change, the search goes on from it."""
-WIDE_RUNS: Final = 1000
-"""The rarest bugs take several hundred runs."""
-WIDE_SECONDS: Final = 120.0
+
+COSTLY: Final = frozenset(
+    {name for name, expected in EXPECTED.items() if expected.seed > 2 or expected.conditions.nodes == 5}
+    | {
+        "reads without a round",
+        "reads by answers to an earlier round",
+        "reads before the no op is committed",
+        "forwards twice",
+        "keeps the writes of a killed script",
+        "redoes scripts without their listeners",
+        "begins its history before its snapshot",
+        "ends no lease after a failover",
+        "keeps the deadline of an overwritten field",
+        "pops again after a snapshot",
+        "retries a refused command batch twice",
+        "remembers what each node has read",
+    }
+)
+"""Bugs that need five nodes, a rare seed or a long run. Only `make nightly` searches for them."""
 
 
 class Catch(NamedTuple):
@@ -351,11 +344,8 @@ class Catch(NamedTuple):
     """The last failure that did not count, such as an exception in a planted bug that no longer fits the code."""
 
 
-def catch(name: str, seeds: Iterable[int], virtual_seconds: float, *, anywhere: bool = False) -> Catch:
-    """Run seeds with a bug until one fails with the expected violation.
-
-    With ``anywhere``, the conditions are not the bug's own, and another invariant may be the first to break.
-    """
+def catch(name: str, seeds: Iterable[int], virtual_seconds: float) -> Catch:
+    """Run seeds with a bug until one fails with the expected violation."""
     expected = EXPECTED[name]
     runs = seed = 0
     virtual = 0.0
@@ -363,13 +353,12 @@ def catch(name: str, seeds: Iterable[int], virtual_seconds: float, *, anywhere: 
     found = other = None
     with PLANTED_BUGS[name]():
         for seed in seeds:
-            report = simulate(seed, virtual_seconds, ANY if anywhere else expected.conditions)
+            report = simulate(seed, virtual_seconds, expected.conditions)
             runs += 1
             virtual += report.virtual_seconds
             if (failure := report.failure) is None:
                 continue
-            is_exception = bool(failure.detail) or failure.reason.startswith("no internal error")
-            if failure.reason.startswith(expected.violation) or (anywhere and not is_exception):
+            if failure.reason.startswith(expected.violation):
                 found = failure
                 break
             other = failure
@@ -387,28 +376,6 @@ def line_of(caught: Catch) -> str:
     )
 
 
-def summary(all_caught: list[Catch]) -> str:
-    """Return how many were found, and how soon, as one line."""
-    found = [caught for caught in all_caught if caught.failure is not None]
-    return (
-        f"{len(found)} of {len(all_caught)} planted bugs found; median to find one:"
-        f" {median(caught.virtual_seconds for caught in all_caught):.0f} virtual s,"
-        f" {median(caught.processor_seconds for caught in all_caught):.2f} s of a processor;"
-        f" {sum(caught.processor_seconds for caught in all_caught):.0f} s for all"
-    )
-
-
-def search_anywhere() -> int:
-    """Look for each bug in ordinary runs, print each result, and return how many bugs were not found."""
-    all_caught: list[Catch] = []
-    for name in PLANTED_BUGS:
-        first = FIRST_WIDE_SEED.get(name, 0)
-        caught = catch(name, range(first, first + WIDE_RUNS), WIDE_SECONDS, anywhere=name not in ONLY_WHERE)
-        all_caught.append(caught)
-        print(line_of(caught), flush=True)
-    print(summary(all_caught))
-    return sum(caught.failure is None for caught in all_caught)
-
-
 if __name__ == "__main__":
-    sys.exit(f"{missed} were not found" if (missed := search_anywhere()) else 0)
+    of_one_shard = {name: Bug(plant, EXPECTED[name].violation) for name, plant in PLANTED_BUGS.items()}
+    sys.exit(main(of_one_shard | {name: Bug(each.plant, each.rules, shards=3) for name, each in MISTAKES.items()}))
