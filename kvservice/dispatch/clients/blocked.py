@@ -44,9 +44,10 @@ from kvservice.commands.internal.blocked_clients import (
 from kvservice.dispatch.clients.due_keys import DueKeys
 from kvservice.dispatch.clients.needed_keys import NeededKeys
 from kvservice.dispatch.clients.undelivered import RETRY_SECONDS, UndeliveredElements
-from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.internal_client import InternalClient, InternalSession
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RequestError
 from kvservice.node.acl.users import Rights
@@ -239,7 +240,9 @@ class BlockedClients:
                     client.args = cast("Args", command)
                     self._send(client)
                 case [1, reply]:
-                    self._answer_to(client, reply)
+                    encoded = self._encoded_ahead(client, reply)
+                    if self._by_session.get(client.session) is client:
+                        self._answer_to(client, encoded)
                 case refusal:
                     self._answer_to(client, refusal)
 
@@ -280,7 +283,23 @@ class BlockedClients:
         elif reply == WAITS:
             self._note_waiting(client)
         else:
-            self._answer(name, reply)
+            self._answer(name, self._encoded_ahead(client, reply))
+
+    def _may_encode_ahead(self, client: BlockedClient) -> bool:
+        """Return whether a long entry is running the client's own command, and the reply will never be put back."""
+        running, blocking = self._runner.running, client.spec.blocking
+        if running is None or not (self._runner.long_entries.is_long and self._machine.context.applying):
+            return False
+        asked_by = running.session.logged_as if isinstance(running.session, InternalSession) else None
+        is_own = asked_by is not None and asked_by[0] is client.session and self._runner.applying is not None
+        return is_own and blocking is not None and blocking.give_back is None
+
+    def _encoded_ahead(self, client: BlockedClient, reply: Reply) -> Reply:
+        """Encode the reply of a long command while its entry can pause. The client may leave meanwhile."""
+        replies = [reply]
+        if self._may_encode_ahead(client):
+            encode_ahead(client.session, replies)
+        return replies[0]
 
     def _note_waiting(self, client: BlockedClient) -> None:
         client.is_in_log = True
@@ -324,6 +343,9 @@ class BlockedClients:
         if type(reply) is ErrorReply:
             # Every node runs the command again, and only the client's node counts its error (state_machine/ready_keys).
             self._runner.stats.failed(self._clients[name].spec, reply.cause)
+        elif isinstance(reply, list) and self._may_encode_ahead(self._clients[name]):
+            # The digest still needs the reply. ``_leader_replied`` gets it next, when the command has returned.
+            return
         if self._status.node.is_leader:
             self._answer(name, reply)
             return

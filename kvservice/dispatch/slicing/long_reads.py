@@ -63,7 +63,7 @@ class LongReads:
         if walk is None:
             return False
         machine.add_reader(walk)
-        # A reply would release the client, whose next commands must not run inside an entry.
+        # Its first slice would delay the entry.
         schedule = self._scheduler.add if machine.context.applying else self._scheduler.start
         schedule(self, self._steps(call, walk))
         return True

@@ -22,6 +22,7 @@ WRITES = [
     f"SPOP set {SIZE}",
     f"LPOP list {SIZE}",
 ]
+BLOCKING = ["XREADGROUP GROUP fresh bob BLOCK 0 STREAMS stream >", "XREAD BLOCK 0 STREAMS stream 0"]
 READS = ["XREAD STREAMS stream 0", f"XPENDING stream busy - + {SIZE}", "MULTI;XRANGE stream - +;EXEC"]
 
 
@@ -35,7 +36,7 @@ def replay(machine, line: str) -> None:
     machine.end_entry()
 
 
-@pytest.mark.parametrize("lines", WRITES + READS)
+@pytest.mark.parametrize("lines", WRITES + READS + BLOCKING)
 def test_a_long_array_is_neither_measured_nor_delivered_whole(lines: str, monkeypatch) -> None:
     lengths = []
     monkeypatch.setattr(reply_budget, "size_of", lambda reply: lengths.append(longest_array(reply)) or 0)
