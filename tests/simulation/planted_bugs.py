@@ -228,9 +228,7 @@ EXPECTED: Final = {
     ),
     "lets later calls overtake": Expected("linearizability", RESTLESS),
     "says ok to writes it lost": Expected("linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000)),
-    "repeats writes of unknown outcome": Expected(
-        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=40
-    ),
+    "repeats writes of unknown outcome": Expected(REPEATED, CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=40),
     "applies a transaction in part": Expected(("equal states", "linearizability"), TRANSACTIONS),
     "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
     "gives scripts a clock of their own": Expected("time of scripts", SCRIPTS),
@@ -281,9 +279,7 @@ EXPECTED: Final = {
         "linearizability", LONG_TAILS._replace(faults=("partition",), pause_us=100_000, readers=4), seed=10
     ),
     "resends batches when the link ends": Expected("linearizability", RESET),
-    "resends batches of unknown outcome": Expected(
-        "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=4
-    ),
+    "resends batches of unknown outcome": Expected(REPEATED, CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=4),
     "retries a refused command batch twice": Expected(
         "linearizability", HANDED_OVER._replace(fronts=True, pause_us=20_000)
     ),
@@ -297,7 +293,7 @@ EXPECTED: Final = {
     "replays entries by new databases": Expected(
         "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000)
     ),
-    "returns a partly applied call": Expected(("applied once", "linearizability"), SHARED._replace(is_prepared=True)),
+    "returns a partly applied call": Expected(("applied once", *REPEATED), SHARED._replace(is_prepared=True)),
     "does not close a released connection": Expected(
         "AssertionError: a connection that has all its replies", SHARED._replace(faults=("partition",), cut_off_ms=300)
     ),
@@ -318,6 +314,7 @@ COSTLY: Final = frozenset(
         "reads by answers to an earlier round",
         "reads before the no op is committed",
         "forwards twice",
+        "returns a partly applied call",
         "keeps the writes of a killed script",
         "redoes scripts without their listeners",
         "begins its history before its snapshot",

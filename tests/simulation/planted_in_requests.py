@@ -19,8 +19,13 @@ from tests.simulation.planted_between_paths import edited
 
 @contextmanager
 def returns_a_partly_applied_call() -> Iterator[None]:
-    """A deposed leader reports a forwarded call as not applied, although its first part has committed."""
-    with edited(RemoteSession, "complete", "part.may_change_data", "False"):
+    """A forwarded call is split at a refusal, and reported as not applied although its first part has committed."""
+    pauses = "if not self._pauses.is_paused"
+    split = "if spec is ANSWERED and session.kind == 'remote' and self._router.has_only_scripts(session)"
+    with (
+        edited(Connections, "_reason_to_wait", pauses, f"{split}: return Hold.CALLS\n    {pauses}"),
+        edited(RemoteSession, "complete", "part.may_change_data", "False"),
+    ):
         yield
 
 

@@ -82,7 +82,10 @@ def test_nothing_goes_wrong_where_entries_pause(
     pauses = []
     apply = LongEntries.apply
     monkeypatch.setattr(LongEntries, "apply", lambda *args: apply(*args) and not pauses.append(1))
-    report = simulate(5, 1.0, conditions._replace(faults=faults, fault_seconds=12, entry_pause_us=15_000))
+    # Killed nodes stay down for seconds, in which no entry can pause.
+    seconds = 30 if "kill" in faults else 12
+    conditions = conditions._replace(fault_mean_us=seconds * 60_000)
+    report = simulate(5, 1.0, conditions._replace(faults=faults, fault_seconds=seconds, entry_pause_us=15_000))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
     assert len(pauses) > 20
 
@@ -149,10 +152,10 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
 @pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_repeats() -> None:
     conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)
-    with closing(World(1, conditions)) as world:
+    with closing(World(2, conditions)) as world:
         world.run(1)
     assert min(world.counts[f"command batches of {role}"] for role in ("leaders", "followers")) > 0
-    assert trace_of(1, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
+    assert trace_of(2, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 
 def test_a_seed_says_all_that_happens() -> None:

@@ -32,9 +32,10 @@ RUNS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
 def test_nothing_is_lost_or_repeated_while_slots_move(name):
-    world = ShardedWorld(2, RUNS[name])
+    world = ShardedWorld(2, RUNS[name]._replace(fault_seconds=24))
     with differently_encoded():
-        world.run(20.0)
+        while world.shard_rules.moves <= 5 and world.counts["convergences"] < 30:
+            world.run(1.0)
     assert world.shard_rules.moves > 3
     assert world.ledger.acknowledged > 10
     assert world.ledger.undecided == 0
