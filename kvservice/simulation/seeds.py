@@ -1,7 +1,6 @@
 """Draws the conditions of an ordinary run from its seed: the clients, the nodes' options and the small thresholds.
 
-Guarantees: every field of `Conditions` that a test can set is drawn by some seeds. Workloads are combined freely,
-unless the check of one cannot hold beside another.
+Guarantees: workloads are combined freely, unless the check of one cannot hold beside another.
 Leaves to the caller: drawing what stays open, such as the number of nodes and most faults (simulation/world).
 """
 
@@ -11,7 +10,7 @@ from random import Random
 from typing import Any, Final
 
 from kvservice.simulation.conditions import Conditions, Stress
-from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES
+from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES, SORTED_AT_ONCE
 from kvservice.simulation.workloads import WORKLOADS
 
 BLOCKING_WORKLOADS: Final = ("takers", "workers", "workers", "consumers", "stream_workers")
@@ -49,7 +48,11 @@ def conditions_of(seed: int) -> Conditions:
         drawn["stress"] = Stress(tuple(faults), random.choice((200_000, 500_000)), pause_us, seconds)
     drawn |= random.choice(({}, {}, {}, {"lease": True}, {"check_quorum": False}))
     drawn["patient"] = ("n2",) if random.random() < 0.2 else ()
-    return with_options_by_seed(Conditions(), seed)._replace(**drawn)
+    options = with_options_by_seed(Conditions(), seed)
+    if options.entry_pause_us:
+        # A range deletion without an index would pause after each of the 16,384 slots, and take many seconds.
+        drawn["thresholds"] = tuple(each for each in options.thresholds if each[0] != SORTED_AT_ONCE)
+    return options._replace(**drawn)
 
 
 def with_options_by_seed(conditions: Conditions, seed: int) -> Conditions:

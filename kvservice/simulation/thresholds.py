@@ -14,6 +14,7 @@ from importlib import import_module
 from typing import Final
 
 LONG_REPLY: Final = "commands.base.sliced_reads.LONG_FROM"
+SORTED_AT_ONCE: Final = "commands.internal.key_ranges.AT_ONCE_KEYS"
 PIECE: Final = "keyspace.pausing.PIECE"
 
 SMALL_VALUES: Final = {
@@ -24,7 +25,7 @@ SMALL_VALUES: Final = {
     "protocol.reply_size.SLICE_BYTES": (100, 500),
     # Pages.
     "commands.generic.scan.AT_ONCE_KEYS": (5, 50),
-    "commands.internal.key_ranges.AT_ONCE_KEYS": (0, 20),
+    SORTED_AT_ONCE: (0, 20),
     "dispatch.slicing.key_orders.SLICE_KEYS": (20,),
     "dispatch.leader.expired_keys.KEYS_MAX": (1, 3),
     "state_machine.snapshot_slot.CHUNK_BYTES": (500, 4_000),
