@@ -46,7 +46,8 @@ UPGRADES_EVERY: Final = 5
 """One seed in this many starts with an older version, cycling through the older feature levels."""
 
 
-def _first_level_of(seed: int) -> int:
+def first_level_of(seed: int) -> int:
+    """Return the feature level at which the first members of a run start."""
     earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
     turn, place = divmod(seed, UPGRADES_EVERY)
     return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
@@ -71,7 +72,7 @@ class Environment(ABC, Generic[H]):
         self.hosts: dict[str, H] = {}
         self.acting: H
         """The machine whose process ran last."""
-        self.first_level = conditions.first_level or _first_level_of(seed)
+        self.first_level = conditions.first_level or first_level_of(seed)
         self.founding = self.configuration = Configuration(())
         """The newest configuration that any node has applied."""
         self._events: deque[tuple[int, str, tuple[object, ...]]] = (

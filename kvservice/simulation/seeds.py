@@ -10,8 +10,10 @@ from random import Random
 from typing import Any, Final
 
 from kvservice.simulation.conditions import Conditions, Stress
+from kvservice.simulation.environment import first_level_of
 from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES, SORTED_AT_ONCE
 from kvservice.simulation.workloads import WORKLOADS
+from replication.feature_level import OLDEST_LEVEL
 
 BLOCKING_WORKLOADS: Final = ("takers", "workers", "workers", "consumers", "stream_workers")
 """A run has at most one, because their checks count all blocked clients."""
@@ -48,6 +50,9 @@ def conditions_of(seed: int) -> Conditions:
         drawn["stress"] = Stress(tuple(faults), random.choice((200_000, 500_000)), pause_us, seconds)
     drawn |= random.choice(({}, {}, {}, {"lease": True}, {"check_quorum": False}))
     drawn["patient"] = ("n2",) if random.random() < 0.2 else ()
+    if first_level_of(seed) == OLDEST_LEVEL:
+        # That level has no collections, and the run may never leave it.
+        drawn["types"] = ("string",)
     options = with_options_by_seed(Conditions(), seed)
     if options.entry_pause_us:
         # A range deletion without an index would pause after each of the 16,384 slots, and take many seconds.
