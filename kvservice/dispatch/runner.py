@@ -135,7 +135,11 @@ class Runner:
     def read_call(self, call: Call) -> list[Reply]:
         """Run a call of reads on the applied state; it stops at a read that needs a newer log timestamp."""
         self.machine.begin_read(self._time_for(call.session))
-        return self._run(call)
+        # A read without keys, such as PING, may run while an entry has paused in the middle of another call.
+        interrupted = self.running
+        replies = self._run(call)
+        self.running = interrupted
+        return replies
 
     def _time_for(self, session: Session) -> int:
         """Return the earliest time that a client's reads see; 0 for stale reads, which use the last entry's time."""

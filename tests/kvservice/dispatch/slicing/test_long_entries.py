@@ -222,3 +222,13 @@ def test_the_end_of_an_entry_does_not_release_a_client_that_has_blocked_meanwhil
     while bench.machine.is_paused:
         next_slices(bench)
     assert (peer.holds, [*peer.backlog]) == ((Hold.REPLY,), [[[b"PING"]]])
+
+
+def test_a_ping_during_a_paused_entry_does_not_make_its_client_the_author_of_the_writes(bench: Bench) -> None:
+    caching = bench.peer()
+    caching.protocol = 3
+    bench.run(caching, "SET cached 1", "CLIENT TRACKING ON NOLOOP", "GET cached")
+    begun(bench, f"DEL {NAMES} cached")
+    bench.send(caching, "PING")
+    finish(bench)
+    assert caching.taken()[-1] == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$6\r\ncached\r\n"
