@@ -102,7 +102,9 @@ class Environment(ABC, Generic[H]):
         may_lease = self.tick_us == TICKS[0][0] and conditions.check_quorum is not False
         leases = may_lease and (random.random() < 0.4 if conditions.lease is None else conditions.lease)
         return ticks._replace(
-            pre_vote=random.random() < 0.9,
+            # Real nodes always use PreVote. Without it, a node with a short timeout and an old log keeps a node with a
+            # long timeout from ever campaigning.
+            pre_vote=random.random() < 0.9 or bool(conditions.patient),
             check_quorum=leases
             or (random.random() < 0.9 if conditions.check_quorum is None else conditions.check_quorum),
             append_bytes_max=random.choice((1 << 20, 300, 1)),

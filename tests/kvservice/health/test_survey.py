@@ -25,6 +25,7 @@ def machine():
 
 def test_a_walk_finds_the_largest_keys_and_the_frequent_prefixes(machine):
     machine.databases[1].set_until(b"expired", b"x" * 99_999, 5)
+    machine.clock.stamp_ms = 5
     walk = KeyWalk(machine)
     while not walk.is_complete:
         walk.step()

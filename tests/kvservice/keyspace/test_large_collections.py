@@ -217,7 +217,7 @@ def test_memory_usage_and_eviction_count_what_a_collection_takes(
 ) -> None:
     db, value = ours.databases[0], made(value_class, COUNT)
     db.set(b"key", value)
-    assert value.cost < (key_bytes(db, b"key", 0) or 0) < value.cost + 1000
+    assert value.cost < (key_bytes(db, b"key") or 0) < value.cost + 1000
     evictor = Evictor(ours.databases, Random(1).random)
     evictor.configure("allkeys-lru", 5, 0)
     assert evictor.victims(10, 0) == [(0, b"key")]
