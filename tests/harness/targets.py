@@ -63,6 +63,7 @@ MAIN_SYSTEM_TESTS: Final = (
     "tests/system/test_any_node_serves.py",
     "tests/system/test_cluster.py",
     "tests/system/test_durability.py",
+    "tests/system/test_pipelines_with_scripts.py",
 )
 """The files of tests/system that `make test` runs."""
 
