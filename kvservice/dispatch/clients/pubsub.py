@@ -214,6 +214,14 @@ class PubSub:
             return
         self._is_in_flight = True
         changed, self._changed = self._changed, {}
+        try:
+            self._send_report(changed)
+        except Exception:
+            # After a bug, later subscribers must not wait for a report that was never sent.
+            self._is_in_flight, self._changed = False, changed | self._changed
+            raise
+
+    def _send_report(self, changed: dict[bytes, None]) -> None:
         commands: list[Args] = []
         all_names = [*changed]
         for first in range(0, len(all_names), NAMES_MAX):

@@ -142,7 +142,14 @@ def functions_that_leave_a_client_waiting(folder, use, is_chosen):
 @pytest.mark.slow
 @pytest.mark.parametrize("use", [use_resp, use_grpc, use_http])
 def test_a_defect_in_the_delivery_of_replies_leaves_no_client_waiting(tmp_path, use):
-    names = ("LongReplies.", "Connections.submit", "Connections.resume", "CallBatch.run", "PubSub._settle")
+    names = (
+        "LongReplies.",
+        "Connections.submit",
+        "Connections.resume",
+        "CallBatch.run",
+        "PubSub._settle",
+        "PubSub._send_report",
+    )
     assert functions_that_leave_a_client_waiting(tmp_path, use, lambda name: name.startswith(names)) == []
 
 
