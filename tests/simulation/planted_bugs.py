@@ -132,7 +132,8 @@ MIXED: Final = Conditions(3, ("transfer", "kill", "snapshot"), 2_000_000, 100_00
 EVICTING: Final = MIXED._replace(faults=("transfer", "partition"), fault_mean_us=700_000, evicts=True)
 STALLED: Final = Conditions(3, ("pause at a write",), 3_000_000, 100_000)
 """Leaders that stand still with a write on its way, while their clients send more."""
-ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
+ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12, cut_off_ms=0)
+"""Nodes that keep their clients for longer than the leader keeps their watches."""
 JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 DIFFERING: Final = MIXED._replace(mixers=4, settings_differ=True)
