@@ -272,7 +272,7 @@ class Containment:
             caller.waiting.append((1, lambda _replies: None))
             replica.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._checks - self._contained_at >= WAITING_CHECKS
-        for session in [*replica.this_node.sessions.values(), *replica.this_node.held_calls]:
+        for session in replica.this_node.clients():
             if (
                 session.subscribed_names
                 or session.tracking is not None

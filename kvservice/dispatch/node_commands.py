@@ -60,7 +60,6 @@ class NodeCommands:
         self.digest = replica.dataset_walks.digest
         self.wait_for_lock = replica.lock_calls.wait
         self.subscribe, self.unsubscribe = pubsub.subscribe, pubsub.unsubscribe
-        self.monitor = monitors.add
         self.track = tracking.track
         self.kill_script, self.function_stats = self.scripts.kill, self.scripts.function_stats
 
@@ -111,6 +110,16 @@ class NodeCommands:
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Call ``act`` on the event loop after a delay."""
         self._replica.timers.after(seconds, act)
+
+    def monitor(self, session: Session) -> None:
+        """Show a session all commands, for as long as its user may run MONITOR."""
+        self._monitors.add(session)
+        session.add_recheck(self._recheck_monitor)
+
+    def _recheck_monitor(self, session: Session) -> None:
+        spec = self._replica.table.by_name[b"MONITOR"]
+        if session.is_monitor and session.forbids is not None and (error := session.forbids(spec, [b"MONITOR"])):
+            session.revoke(error)
 
     def unblock(self, session: Session, *, by_error: bool) -> Reply | Pending:
         """End a client's wait as if it had timed out, or with an error. The reply is 1 if it was waiting, else 0."""

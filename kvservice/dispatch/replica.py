@@ -140,7 +140,7 @@ class Replica:
         rights = self.this_node.rights
         script_batches.attach(rights)
         router.acl_revision = lambda: rights.revision
-        self.blocked = BlockedClients(runner, status, ids, timers, client, rights, router.move_time)
+        self.blocked = BlockedClients(runner, status, ids, timers, client, router.move_time)
         self.this_node.count_blocking_keys = self.blocked.key_counts
         self.lock_calls = LockCalls(runner, status, ids, timers, client)
         self.active_expiry = ActiveExpiry(machine, status, timers, client)

@@ -10,29 +10,29 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop, CancelledError, current_task
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Protocol
+from typing import Any, Final, Protocol
+
+from google.protobuf.message import Message
 
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
-from kvservice.errors import OutcomeUnknownError
-from kvservice.grpc.callers import address_of, authorization_of, is_tls, user_of
-from kvservice.grpc.calls import CallContext
+from kvservice.grpc.callers import address_of, is_tls
+from kvservice.grpc.calls import CallContext, UnaryCall
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
-from kvservice.grpc.request_ids import once
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
-
-class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named like the other errors
-    """The node is shutting down, or CLIENT KILL ended the stream."""
-
-    reason = "SESSION_ENDED"
-    default_text = "outcome: the node ended the call, and what it asked for may still be applied"
+NEEDS: Final = {
+    "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
+    "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN", "ListShards": b"INFO",
+    "ReadShards": b"RESTORE",
+}  # fmt: skip
+"""For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
 
 
 class Write(Protocol):
@@ -71,7 +71,7 @@ class Backend:
         self._members = members
         self._unsent = unsent
         self._loop = loop
-        self._open: set[ApiSession] = set()
+        self._open: dict[CallContext, ApiSession] = {}
 
     @property
     def cluster_id(self) -> str:
@@ -94,7 +94,7 @@ class Backend:
 
     async def once(self, context: CallContext, request: Write, args: Args) -> Reply:
         """Run a write, deduplicated by the request's id. Raise InvalidField, SessionEnded."""
-        return await self.one(context, request.database, once(self.replica.table, args, request.request_id))
+        return await self.one(context, request.database, self.session(context).once(args, request.request_id))
 
     async def one(
         self,
@@ -105,14 +105,14 @@ class Backend:
     ) -> Reply:
         """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
         check_database(database, self.replica.machine)
-        with self.session(context, read_mode) as session:
-            session.select(database)
-            [reply] = await session.run([args])
-            if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
-                await self._unsent.wait_to_encode(context, size_bytes)
-            if session.is_evicted:
-                raise ReplyDropped
-            return reply
+        session = self.session(context, read_mode)
+        session.select(database)
+        [reply] = await session.run([args])
+        if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
+            await self._unsent.wait_to_encode(context, size_bytes)
+        if session.is_evicted:
+            raise ReplyDropped
+        return reply
 
     def check_size(self, reply: Reply) -> None:
         """Raise ReplyTooLarge for a reply that cannot be sent, before encoding doubles its memory."""
@@ -120,47 +120,56 @@ class Backend:
         if size_bytes > size_bytes_max:
             raise ReplyTooLarge(size_bytes, size_bytes_max)
 
-    @contextmanager
-    def session(
-        self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED
-    ) -> Iterator[ApiSession]:
-        """Open a session for a call, for the duration of the ``with`` block.
-
-        Raise InvalidField for an unknown read mode, SessionEnded if the session is closed from outside, and
-        ReplyDropped if the client memory limit evicts it.
-        """
-        session = ApiSession(self.connections, address_of(context), self._loop)
-        session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
-        rights = self.replica.this_node.rights
-        if rights.are_set:
-            authorization = authorization_of(context)
-            rights.represent(session, user_of(rights, self.config, authorization, address_of(context)))
-        rights.note_early(session)
-        seconds: float | None = context.time_remaining()
-        if seconds is not None:
-            session.end_in(seconds)
-        if read_mode:
+    def session(self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED) -> ApiSession:
+        """Return the session of a call, in a read mode. Raise InvalidField."""
+        session = self._open[context]
+        if read_mode or session.is_stale is not None:
             session.read_as(read_mode)
-        self._open.add(session)
+        return session
+
+    @contextmanager
+    def open_call(self, context: CallContext, user: bytes) -> Iterator[ApiSession]:
+        """Give a call its session, for the duration of the ``with`` block.
+
+        Closing the session from outside cancels the block, which then raises SessionEnded, ReplyDropped if the client
+        memory limit was the cause, or the session's own ``error_when_closed``.
+        """
+        session = self._open[context] = ApiSession(self.connections, address_of(context), self._loop)
+        task = session.task = current_task()
         try:
+            session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
+            session.begin(user)
+            seconds: float | None = context.time_remaining()
+            if seconds is not None:
+                session.end_in(seconds)
             yield session
         except CancelledError:
             # A cancellation by the client passes through. One caused by closing the session becomes a status.
             if not session.is_killed:
                 raise
-            if (task := current_task()) is not None:
+            if task is not None:
                 task.uncancel()
-            raise (ReplyDropped if session.is_evicted else SessionEnded) from None
+            raise (ReplyDropped() if session.is_evicted else session.error_when_closed or SessionEnded()) from None
         finally:
-            self._open.discard(session)
+            del self._open[context]
             session.forget()
 
+    def guarded(self, name: str, call: UnaryCall) -> UnaryCall:
+        """Wrap an administrative method in its ACL check."""
+        command = NEEDS[name]
+
+        async def guard(request: Any, context: CallContext) -> Message:
+            self.session(context).require_command(command)
+            return await call(request, context)
+
+        return guard
+
     def end_all(self) -> None:
-        """End every session."""
-        for session in list(self._open):
+        """End the streams and the calls that wait for a command. Others, such as RemoveMember, may finish."""
+        for session in [each for each in self._open.values() if each.waiting or each.is_pipeline or each.only_reads]:
             session.close()
 
     def end_waiting(self) -> None:
         """End the sessions that wait for an element, a lock or the like."""
-        for session in [each for each in self._open if each.awaited is not None]:
+        for session in [each for each in self._open.values() if each.awaited is not None]:
             session.close()

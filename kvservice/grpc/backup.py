@@ -23,7 +23,7 @@ import google_crc32c
 from kvservice.backup.own_snapshot import new_snapshot, readable_index, serving_node, wait_for_index
 from kvservice.commands.internal.backups import BEGIN, RECORD
 from kvservice.commands.internal.shard_copies import ADOPT
-from kvservice.errors import Loading, NoPermission, RequestError
+from kvservice.errors import Loading, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext
@@ -133,7 +133,6 @@ class BackupService:
                 await file.seek(request.offset)
                 yield respond(file=described)
                 while content := await file.read(self._piece_bytes):
-                    self._authorize(context)
                     yield respond(content=content, crc32c=google_crc32c.value(content))
         except (OSError, StorageError) as error:
             raise NotKept(f"the snapshot cannot be read: {error}") from None
@@ -152,14 +151,11 @@ class BackupService:
             entries = await self._read(index, min(last_index, index + ENTRIES_MAX - 1))
             index += len(entries)
             for response in _responses(entries, self._piece_bytes):
-                self._authorize(context)
                 response.header.CopyFrom(self._backend.header())
                 yield response
 
     def _authorize(self, context: CallContext) -> None:
-        with self._backend.session(context) as session:
-            if session.forbids is not None:
-                raise NoPermission("a backup holds everything, so it needs a user with the rules +@all ~* &*")
+        self._backend.session(context).require_unrestricted("a backup holds everything")
 
     @property
     def _piece_bytes(self) -> int:

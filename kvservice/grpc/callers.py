@@ -1,4 +1,4 @@
-"""Authenticates gRPC calls from their `authorization` metadata, and authorizes calls of ClusterService.
+"""Authenticates gRPC calls from their `authorization` metadata.
 
 ``Bearer PASSWORD`` authenticates the default user. ``Basic`` with the base64 of ``name:password`` authenticates any
 user. A call with neither runs as the default user, if that user needs no password.
@@ -12,14 +12,11 @@ from __future__ import annotations
 from asyncio import Event
 from base64 import b64decode
 from binascii import Error as Base64Error
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
-from google.protobuf.message import Message
-
 from kvservice.errors import NoAuthentication, WrongPassword
-from kvservice.node.acl.checks import denial
 from kvservice.node.acl.users import DEFAULT, Rights
 from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import ProtectedMode, denies
@@ -27,15 +24,6 @@ from kvservice.settings.config import Config
 
 if TYPE_CHECKING:
     from grpc.aio import ServicerContext
-
-    from kvservice.dispatch.replica import Replica
-
-NEEDS: Final = {
-    "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
-    "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN", "ListShards": b"INFO",
-    "ReadShards": b"RESTORE",
-}  # fmt: skip
-"""For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
 
 
 def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
@@ -86,25 +74,6 @@ def _named(given: str) -> tuple[bytes, bytes]:
     except (Base64Error, ValueError):
         return b"", b""
     return name, password
-
-
-def guarded(
-    replica: Replica, name: str, call: Callable[[Any, ServicerContext[bytes, bytes]], Awaitable[Message]]
-) -> Any:
-    """Wrap an administrative method in its ACL check."""
-    rights, table = replica.this_node.rights, replica.table
-    spec = table.find(NEEDS[name])
-    assert spec is not None
-
-    async def guard(request: Any, context: ServicerContext[bytes, bytes]) -> Message:
-        if rights.are_set:
-            caller = user_of(rights, replica.config, authorization_of(context), address_of(context))
-            user = rights.find(caller)
-            if user is not None and (found := denial(user, table, spec, [NEEDS[name]])) is not None:
-                raise found.error(caller)
-        return await call(request, context)
-
-    return guard
 
 
 def authorization_of(context: ServicerContext[bytes, bytes]) -> str | None:

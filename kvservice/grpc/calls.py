@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from asyncio import CancelledError, sleep
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, contextmanager
+from contextlib import AbstractContextManager, aclosing, contextmanager
 from time import perf_counter_ns
 from typing import Any, Protocol, TypeAlias, TypeVar
 
@@ -31,6 +31,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
 from kvservice.grpc.convert import ReplyTooLarge
+from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
 from kvservice.grpc.unsent import UnsentAnswers
@@ -98,6 +99,8 @@ class Gate:
         self._catch_up = catch_up
         self._on_defect = on_defect
         """Called with the method name and the exception when a method fails unexpectedly."""
+        self.open_call: Callable[[CallContext, bytes], AbstractContextManager[ApiSession]]
+        """Gives an admitted call of a user its session (grpc/backend). The server sets it when it starts."""
         self.methods: dict[str, MethodStats] = {}
         """Metrics by full method name, such as `redan.kv.v1.KVService/Get`."""
         self.running = 0
@@ -109,8 +112,8 @@ class Gate:
         """Return the metrics of a method."""
         return self.methods.setdefault(f"{method.containing_service.full_name}/{method.name}", MethodStats())
 
-    async def admit(self, context: CallContext) -> None:
-        """Admit or refuse a call that is already counted as running.
+    async def admit(self, context: CallContext) -> bytes:
+        """Admit a call that is already counted as running, and return the name of its user.
 
         Raise DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
         """
@@ -121,7 +124,7 @@ class Gate:
         authorization, address = authorization_of(context), address_of(context)
         if authorization is not None:
             await await_new_password(self._rights, self._catch_up, authorization, address)
-        user_of(self._rights, self._config, authorization, address)
+        return user_of(self._rights, self._config, authorization, address)
 
     def take(self, size_bytes: int) -> None:
         """Reserve memory for a request. Raise Overloaded if other requests leave no room for it."""
@@ -240,10 +243,12 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
         taken = 0
         with counted(gate, stats) as outcome:
             try:
-                await gate.admit(context)
+                user = await gate.admit(context)
                 gate.take(len(raw))
                 taken = len(raw)
-                return _encoded(gate, context, await call(decode(raw), context))
+                with gate.open_call(context, user):
+                    response = await call(decode(raw), context)
+                return _encoded(gate, context, response)
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
@@ -257,16 +262,17 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
 
 
 def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) -> Any:
-    """Return the handler of a call with one request and a stream of responses."""
+    """Return the handler of a call with one request and a stream of responses. It must change no data."""
     decode, stats = decoder(method), gate.stats_of(method)
 
     async def handle(raw: bytes, context: CallContext) -> None:
         with counted(gate, stats) as outcome:
             try:
-                await gate.admit(context)
-                async with aclosing(call(decode(raw), context)) as responses:
-                    async for response in responses:
-                        await gate.unsent.write(context, response.SerializeToString())
+                with gate.open_call(context, await gate.admit(context)) as session:
+                    session.only_reads = True
+                    async with aclosing(call(decode(raw), context)) as responses:
+                        async for response in responses:
+                            await gate.unsent.write(context, response.SerializeToString())
                 return
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
@@ -283,8 +289,8 @@ def bidirectional(gate: Gate, method: MethodDescriptor, call: BytesCall) -> Any:
     async def handle(_requests: AsyncIterator[bytes], context: CallContext) -> None:
         with counted(gate, stats) as outcome:
             try:
-                await gate.admit(context)
-                await call(context)
+                with gate.open_call(context, await gate.admit(context)):
+                    await call(context)
                 return
             except Exception as exception:
                 error = gate.as_error(method.name, exception)

@@ -22,8 +22,9 @@ Reference: state_machine/tables/history; etcd's Watch, with log indexes in place
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Lock, TimerHandle, current_task, sleep
+from asyncio import AbstractEventLoop, Lock, TimerHandle, sleep
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from secrets import token_bytes
 from typing import Final
@@ -31,13 +32,13 @@ from typing import Final
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown, WrongPassword
-from kvservice.grpc.backend import Backend, SessionEnded
+from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.changes import CHANGES_TOGETHER
 from kvservice.grpc.commands import check_database, check_key, check_range, succeeded, ttl_ms
 from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, Feeds, Scope, Watcher, add_to
-from kvservice.grpc.session import ApiSession, check_select
+from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.acl.checks import range_denial
@@ -98,7 +99,7 @@ class ChangeFeedService:
         self._history.on_restart = self._changed
         self._index_base = backend.config.shard << INDEX_BITS
         self._feeds = Feeds(self._index_base)
-        self._callers: dict[Watcher, ApiSession] = {}
+        self._callers: dict[Watcher, None] = {}
         self._distributed: Position = (0, 0)
         """Changes before this position have been distributed to the feeds."""
         self._drafts: dict[Feed, list[Draft]] = {}
@@ -121,46 +122,43 @@ class ChangeFeedService:
         self._moved: dict[int | None, int] = {}
         """For each slot that has left this shard or come to it, the index of that entry; under None, the latest."""
         self._machine.shards.on_move.append(self._slots_moved)
-        backend.replica.this_node.rights.on_change.append(self._rights_changed)
-        backend.replica.divergence.on_refusing.append(self._rights_changed)
-        backend.replica.status.on_cut_off.append(self._rights_changed)
+        backend.replica.divergence.on_refusing.append(self._wake_all)
+        backend.replica.status.on_cut_off.append(self._wake_all)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
         """Stream changes until the client disconnects."""
         scope, pause_seconds = self._scope_of(request), _pause_of(request)
+        session = self._backend.session(context)
+        # The feed changes no key, so the outcome is not in doubt: the client can resume on another node.
+        session.error_when_closed = ShuttingDown()
+        self._check_node()
+        session.require(partial(self._refusal, session.user, scope))
+        if scope.database:
+            session.require_command(b"SELECT", b"%d" % scope.database)
+        await self._enable_history(session)
+        start = self._start_of(request, scope, session)
+        if start > self._now:
+            # The client may be resuming from a node that was ahead of this one.
+            await self._reach(session, start)
+        watcher = self._join(scope, start, with_previous=request.with_previous)
+        self._callers[watcher] = None
         try:
-            with self._backend.session(context) as session:
-                task = current_task()
-                assert task is not None
-                session.on_killed = task.cancel
-                self._check_rights(session, scope)
-                await self._enable_history(session)
-                start = self._start_of(request, scope, session)
-                if start > self._now:
-                    # The client may be resuming from a node that was ahead of this one.
-                    await self._reach(session, start)
-                watcher = self._join(scope, start, with_previous=request.with_previous)
-                self._callers[watcher] = session
-                try:
-                    # Check again, because permissions may have changed during the waits above.
-                    self._check_rights(session, scope)
-                    self._check_not_moved(scope, start)
-                    self._check_slot(scope, session, is_resuming=request.HasField("start"))
-                    self._check(watcher)
-                    watcher.is_live = not self._history.since(start, 1)
-                    # An empty first response tells the client that the feed is established, and at which position.
-                    yield self._packet(Draft(start))
-                    while True:
-                        packet = await self._next(watcher, pause_seconds)
-                        self._check_not_moved(scope, start)
-                        self._check_rights(session, scope)
-                        yield packet
-                finally:
-                    del self._callers[watcher]
-                    self._feeds.leave(watcher)
-        except SessionEnded:
-            # The feed changes no key, so the outcome is not in doubt: the client can resume on another node.
-            raise ShuttingDown from None
+            # Check again, because the node may have been cut off during the waits above.
+            self._check_node()
+            self._check_not_moved(scope, start)
+            self._check_slot(scope, session, is_resuming=request.HasField("start"))
+            self._check(watcher)
+            watcher.is_live = not self._history.since(start, 1)
+            # An empty first response tells the client that the feed is established, and at which position.
+            yield self._packet(Draft(start))
+            while True:
+                packet = await self._next(watcher, pause_seconds)
+                self._check_not_moved(scope, start)
+                self._check_node()
+                yield packet
+        finally:
+            del self._callers[watcher]
+            self._feeds.leave(watcher)
 
     @property
     def _now(self) -> Position:
@@ -215,43 +213,32 @@ class ChangeFeedService:
         text = "the slot of these keys has moved to another shard; watch again from now, and then read the keys"
         return Compacted(self._index_base + index + 1, text)
 
-    def _check_rights(self, session: ApiSession, scope: Scope) -> None:
-        """Raise if the caller may not read the whole key range, or if this node has diverged or is cut off."""
+    def _refusal(self, name: bytes, scope: Scope) -> RedanError | None:
+        """Return why a user may not read the whole key range, or None."""
+        user = self._backend.replica.this_node.rights.find(name)
+        assert user is not None, "a call has outlived its user"
+        found = range_denial(user, "get", scope.first, scope.end or b"")
+        return None if found is None else found.error(name)
+
+    def _check_node(self) -> None:
+        """Raise if this node has diverged or is cut off."""
         if self._backend.replica.status.is_cut_off:
             raise CutOff
         if (refusal := self._backend.replica.divergence.refusal) is not None:
             raise type(refusal)
-        rights = self._backend.replica.this_node.rights
-        if rights.are_set:
-            user = rights.find(session.user)
-            if user is None or rights.came_too_early(session):
-                raise WrongPassword
-            if (found := range_denial(user, "get", scope.first, scope.end or b"")) is not None:
-                raise found.error(session.user)
-            if scope.database:
-                rights.represent(session, session.user)  # the user's rules may have changed
-                check_select(session.forbids, self._backend.replica.table, scope.database)
 
-    def _rights_changed(self) -> None:
-        # Deferred, because this is called while an entry is being applied.
-        if self._callers:
-            self._loop.call_soon(self._wake_forbidden)
-
-    def _wake_forbidden(self) -> None:
-        """Wake the clients that have lost their permission, so that the check before each response ends them."""
-        for watcher, session in self._callers.items():
-            try:
-                self._check_rights(session, watcher.feed.scope)
-            except RedanError:
-                watcher.is_forbidden = True
-                watcher.wake()
+    def _wake_all(self) -> None:
+        """Wake all clients, so that the check before each response ends them."""
+        for watcher in self._callers:
+            watcher.needs_check = True
+            watcher.wake()
 
     def _slots_moved(self, slots: Sequence[int]) -> None:
         self._moved |= dict.fromkeys([*slots, None], self._machine.index)
         moved = {*slots, None}
         for watcher in self._callers:
             if _slot_of(watcher.feed.scope) in moved:
-                watcher.is_forbidden = True
+                watcher.needs_check = True
                 watcher.wake()
 
     def _check_not_moved(self, scope: Scope, start: Position) -> None:
@@ -296,10 +283,10 @@ class ChangeFeedService:
             raise Compacted(self._index_base + self._history.first_index)
 
     async def _next(self, watcher: Watcher, pause_seconds: float) -> FeedResponse:
-        """Return the next response; an empty one after ``pause_seconds`` without changes or on a lost permission."""
+        """Return the next response; an empty one after ``pause_seconds`` without changes or if a check is due."""
         while not watcher.waiting:
-            if watcher.is_forbidden:
-                watcher.is_forbidden = False
+            if watcher.needs_check:
+                watcher.needs_check = False
                 return self._packet(Draft(watcher.next))
             if not watcher.is_live:
                 await self._catch_up(watcher)

@@ -11,6 +11,7 @@ from kvservice.commands.internal.txn import ABSENT, EQUAL, Comparison, composed
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, check_not_empty, check_value, expiring, succeeded
+from kvservice.grpc.lease_access import check_attach
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
@@ -26,7 +27,9 @@ class CompareAndSwap:
         self, request: kv_pb2.CompareAndSwapRequest, context: CallContext
     ) -> kv_pb2.CompareAndSwapResponse:
         """SET or DEL if the key is as expected, and GET if not."""
-        reply = succeeded(await self._backend.once(context, request, self._command_of(request)))
+        command = self._command_of(request)
+        await check_attach(self._backend, context, request)
+        reply = succeeded(await self._backend.once(context, request, command))
         assert isinstance(reply, list)
         has_held, answers = reply
         assert isinstance(answers, list)

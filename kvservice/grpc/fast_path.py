@@ -26,12 +26,13 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from kvservice.commands.internal.request_ids import GROWING
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError
-from kvservice.grpc.backend import Backend, SessionEnded
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import address_in, user_of
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, seconds_of, text_of
-from kvservice.grpc.session import start_timeout
+from kvservice.grpc.request_ids import owner_prefix
+from kvservice.grpc.session import SessionEnded, start_timeout
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -273,7 +274,7 @@ class FastPath:
         self.is_taking = False
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
-        self._rules = ("", False, 0)
+        self._rules = ("", False, 0, 0)
         backend.replica.status.on_leader_change.append(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
@@ -291,7 +292,8 @@ class FastPath:
         lacks_a_link = connections.has_other_shards and connections.this_node.shard_map.problems
         if connections.checks_each_command or lacks_a_link:
             return calls
-        rules = (config.requirepass, config.protected_mode, self.backend.replica.this_node.rights.version)
+        level = self.backend.replica.machine.level
+        rules = (config.requirepass, config.protected_mode, connections.this_node.rights.version, level)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         others: list[Call]
@@ -301,8 +303,8 @@ class FastPath:
         )
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.
         for call in unverified:
-            if self._is_unrestricted(call):
-                call.cache_credentials(self._known)
+            if (user := self._unrestricted_user(call)) is not None:
+                call.cache_credentials(self._known, owner_prefix(user, level))
         others += unverified
         self.is_taking = True
         try:
@@ -336,14 +338,13 @@ class FastPath:
         self.gate.request_bytes += batch.size_bytes
         self.loop.call_soon(CallBatch(self, method, batch, started_ns).run)
 
-    def _is_unrestricted(self, call: Call) -> bool:
-        """Return whether a call comes from an unrestricted user. Authentication errors are left to the servicer."""
+    def _unrestricted_user(self, call: Call) -> bytes | None:
+        """Return the name of a call's user if it is unrestricted. Authentication errors are left to the servicer."""
         rights = self.backend.replica.this_node.rights
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
-            user = rights.find(
-                user_of(rights, self.backend.config, authorization, address_in(call.peer), is_noted=False)
-            )
+            name = user_of(rights, self.backend.config, authorization, address_in(call.peer), is_noted=False)
         except RedanError:
-            return False
-        return user is not None and user.is_unlimited
+            return None
+        user = rights.find(name)
+        return name if user is not None and user.is_unlimited else None

@@ -101,7 +101,7 @@ def add_to(drafts: list[Draft], changes: list[Change], feed: Feed) -> None:
 class Watcher:
     """One client of a change feed."""
 
-    __slots__ = ("bytes_waiting", "feed", "is_forbidden", "is_live", "next", "waiting", "woken")
+    __slots__ = ("bytes_waiting", "feed", "is_live", "needs_check", "next", "waiting", "woken")
 
     def __init__(self, feed: Feed, start: Position) -> None:
         self.feed = feed
@@ -109,8 +109,8 @@ class Watcher:
         """The first position that has not been queued for this client."""
         self.is_live = False
         """Whether the client gets its feed's live responses. Otherwise it is catching up from the history."""
-        self.is_forbidden = False
-        """Whether a permission check has failed since the client's last response."""
+        self.needs_check = False
+        """Whether something has happened since the client's last response that may end its stream."""
         self.waiting: deque[FeedResponse] = deque()
         """Responses that are queued and not yet sent."""
         self.bytes_waiting = 0

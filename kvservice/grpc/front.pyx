@@ -116,6 +116,7 @@ cdef class Connection:
     cdef object _last_method
     cdef object _known
     cdef bytes _known_by
+    cdef bytes _id_prefix
     """The token passed to ``Call.cache_credentials``, and the `authorization` header that was accepted."""
     cdef bint _last_is_stream
     cdef char* _out

@@ -126,10 +126,11 @@ cdef class Call:
         """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes
 
-    def cache_credentials(self, known) -> None:
+    def cache_credentials(self, known, bytes owner) -> None:
         """Cache the call's `authorization` as accepted, for as long as ``sort_calls`` gets the same ``known``."""
         self._connection._known = known
         self._connection._known_by = self.authorization
+        self._connection._id_prefix = owner
 
     @property
     def is_over(self) -> bool:

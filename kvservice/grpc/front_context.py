@@ -51,8 +51,8 @@ class Call(Protocol):
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
 
-    def cache_credentials(self, known: object) -> None:
-        """Cache the connection's credentials as accepted."""
+    def cache_credentials(self, known: object, owner: bytes) -> None:
+        """Cache the connection's credentials as accepted, with the prefix of their user's request ids."""
 
     def accept(self) -> None:
         """Acknowledge a message of the request stream, so that the client can send more."""

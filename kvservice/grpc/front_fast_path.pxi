@@ -152,7 +152,7 @@ def sort_calls(
                         continue
                     # Protobuf would have to check that other text is UTF-8.
                     if PyBytes_GET_SIZE(request_id) <= id_bytes_max and request_id.isascii():
-                        sets_once._add(call, [once, request_id, b"SET", key, value])
+                        sets_once._add(call, [once, call._connection._id_prefix + request_id, b"SET", key, value])
                         continue
         others.append(call)
     return gets, sets, sets_once, unverified, others

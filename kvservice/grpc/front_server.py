@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple, cast
 import grpc
 from google.protobuf.message import DecodeError
 
-from kvservice.grpc.backend import SessionEnded
 from kvservice.grpc.calls import NotAMessage
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
+from kvservice.grpc.session import SessionEnded
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured

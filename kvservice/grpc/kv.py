@@ -32,8 +32,8 @@ from kvservice.grpc.commands import (
     ttl_ms,
 )
 from kvservice.grpc.convert import to_value
+from kvservice.grpc.lease_access import check_attach
 from kvservice.grpc.pipeline import Pipeline
-from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan import read_page, scan_query_of, token_of
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import txn
@@ -76,12 +76,12 @@ class KeyValueService:
 
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
-        with self._backend.session(context, request.read_mode) as session:
-            session.select(check_database(request.database, self._backend.replica.machine))
-            if has_content:
-                found = await read_with_version(session, self._backend.replica.table, request.key)
-            else:
-                found = await read_version(session, request.key)
+        session = self._backend.session(context, request.read_mode)
+        session.select(check_database(request.database, self._backend.replica.machine))
+        if has_content:
+            found = await read_with_version(session, self._backend.replica.table, request.key)
+        else:
+            found = await read_version(session, request.key)
         self._backend.check_size(found.content)
         response = kv_pb2.GetResponse(
             header=self._backend.header(), version=found.version, type=found.type_name.decode()
@@ -100,6 +100,7 @@ class KeyValueService:
         if condition not in SET_CONDITIONS:
             raise InvalidField("condition", f"{condition} is not known to this node")
         args = expiring(args + SET_CONDITIONS[condition], request)
+        await check_attach(self._backend, context, request)
         if not request.return_previous:
             applied = succeeded(await self._backend.once(context, request, args)) is not None
             return kv_pb2.SetResponse(header=self._backend.header(), applied=applied)
@@ -185,9 +186,9 @@ class KeyValueService:
     async def scan(self, request: kv_pb2.ScanRequest, context: CallContext) -> kv_pb2.ScanResponse:
         """SCAN, and MGET for values."""
         query = scan_query_of(request, self._backend)
-        with self._backend.session(context, request.read_mode) as session:
-            session.select(query.database)
-            page = await read_page(session, query)
+        session = self._backend.session(context, request.read_mode)
+        session.select(query.database)
+        page = await read_page(session, query)
         token = token_of(self._backend, query, page.cursor)
         return kv_pb2.ScanResponse(header=self._backend.header(), entries=page.entries, next_page_token=token)
 
@@ -196,17 +197,18 @@ class KeyValueService:
     ) -> AsyncGenerator[kv_pb2.ScanStreamResponse, None]:
         """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
         query = scan_query_of(request, self._backend)
-        with self._backend.session(context, request.read_mode) as session:
-            session.select(query.database)
-            while True:
-                page = await read_page(session, query)
-                if page.entries or page.cursor == 0:
-                    token = token_of(self._backend, query, page.cursor)
-                    header = self._backend.header()
-                    yield kv_pb2.ScanStreamResponse(header=header, entries=page.entries, next_page_token=token)
-                if page.cursor == 0:
-                    return
-                query = query._replace(cursor=page.cursor)
+        session = self._backend.session(context, request.read_mode)
+        session.select(query.database)
+        session.require_command(b"SCAN", b"0")
+        while True:
+            page = await read_page(session, query)
+            if page.entries or page.cursor == 0:
+                token = token_of(self._backend, query, page.cursor)
+                header = self._backend.header()
+                yield kv_pb2.ScanStreamResponse(header=header, entries=page.entries, next_page_token=token)
+            if page.cursor == 0:
+                return
+            query = query._replace(cursor=page.cursor)
 
     async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> kv_pb2.ExecuteResponse:
         """Run any command that is not about a connection."""
@@ -214,7 +216,7 @@ class KeyValueService:
         error = refusal(args, self._config, self._backend.replica.table)
         if error is not None:
             raise InvalidField("args", error.text)
-        command = once(self._backend.replica.table, args, request.request_id)
+        command = self._backend.session(context).once(args, request.request_id)
         reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
         self._backend.check_size(reply)
         return kv_pb2.ExecuteResponse(header=self._backend.header(), value=to_value(reply))

@@ -13,17 +13,15 @@ from typing import Final
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal.leases import GET, GRANT, KEEP, LIST, REVOKE
-from kvservice.errors import LeaseNotFound
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
-from kvservice.grpc.request_ids import once
+from kvservice.grpc.lease_access import Use, check_lease
 from kvservice.grpc.scan import cursor_in, token_at
-from kvservice.grpc.session import check_select
 from kvservice.grpc.status import InvalidField
-from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
+from replication.feature_level import LEVEL_5
 
 TTL_MS: Final = range(1_000, 30 * 86_400_000 + 1)
 """A shorter lease would expire at every failover. For a longer one, use a key with a TTL."""
@@ -48,24 +46,7 @@ class LeaseCalls:
 
     async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
         """Run a write that returns an integer, deduplicated by its request id."""
-        return integer_of(await self._backend.one(context, 0, once(self._backend.replica.table, args, request_id)))
-
-    async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
-        """Raise NoPermission unless the caller may run a command on every key of a lease, as in etcd."""
-        replica = self._backend.replica
-        with self._backend.session(context) as session:
-            if (forbids := session.forbids) is None:
-                return
-            session.forbids = None  # this read is the node's own; the caller never sees the keys
-            session.read_as(kv_pb2.READ_MODE_LINEARIZABLE)
-            [reply] = await session.run([[GET, lease_number(lease_id), b"1"]])
-        # Leave a missing lease to the call itself: a retry with a request id may still get its first reply.
-        if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
-            return
-        for database, key in list_of(reply)[2]:
-            check_select(forbids, replica.table, database)
-            if (error := forbids(replica.table.by_name[name], [name, key, *arguments])) is not None:
-                raise error
+        return integer_of(await self._backend.one(context, 0, self._backend.session(context).once(args, request_id)))
 
     async def grant(self, request: kv_pb2.LeaseGrantRequest, context: CallContext) -> kv_pb2.LeaseGrantResponse:
         """REDAN.LEASE.GRANT."""
@@ -74,27 +55,28 @@ class LeaseCalls:
         milliseconds = ttl_ms(request.ttl, "ttl")
         if milliseconds not in TTL_MS:
             raise InvalidField("ttl", f"must be between 1 second and 30 days, got {milliseconds} ms")
-        number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds])
+        owner = [self._backend.session(context).user] if self._backend.replica.machine.level >= LEVEL_5 else []
+        number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds, *owner])
         return kv_pb2.LeaseGrantResponse(header=self._backend.header(), lease_id=number, ttl=duration_of(milliseconds))
 
     async def keep_alive(
         self, request: kv_pb2.LeaseKeepAliveRequest, context: CallContext
     ) -> kv_pb2.LeaseKeepAliveResponse:
         """REDAN.LEASE.KEEP."""
-        await self._check_keys(context, request.lease_id, b"SET", b"")
+        await check_lease(self._backend, context, request.lease_id, Use.RENEW)
         milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
         return kv_pb2.LeaseKeepAliveResponse(header=self._backend.header(), ttl=duration_of(milliseconds))
 
     async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
         """REDAN.LEASE.REVOKE."""
-        await self._check_keys(context, request.lease_id, b"SET", b"")
+        await check_lease(self._backend, context, request.lease_id, Use.REVOKE)
         deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
         return kv_pb2.LeaseRevokeResponse(header=self._backend.header(), deleted=deleted)
 
     async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:
         """REDAN.LEASE.GET."""
         if request.with_attached:
-            await self._check_keys(context, request.lease_id, b"GET")
+            await check_lease(self._backend, context, request.lease_id, Use.LIST_KEYS)
         args = [GET, lease_number(request.lease_id), b"%d" % request.with_attached]
         remaining_ms, milliseconds, keys, locks = list_of(await self._backend.one(context, 0, args, request.read_mode))
         self._backend.check_size([keys, locks])

@@ -10,9 +10,11 @@ from __future__ import annotations
 from asyncio import get_running_loop
 
 from kvservice.commands.internal.locks import GET, LOCK, UNLOCK
+from kvservice.errors import LeaseNotFound
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, integer_of, lease_number, list_of, ttl_ms
+from kvservice.grpc.lease_access import Use, check_lease
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.node.commands.lock_waits import WAIT
@@ -39,6 +41,7 @@ class LockCalls:
     async def lock(self, request: kv_pb2.LockRequest, context: CallContext) -> kv_pb2.LockResponse:
         """REDAN.LOCK, or REDAN.LOCK.WAIT."""
         name, lease = self._name(request.name), lease_number(request.lease_id)
+        await check_lease(self._backend, context, request.lease_id, Use.LOCK)
         if request.HasField("wait") and request.wait.ToNanoseconds():
             token = await self._wait(context, name, lease, ttl_ms(request.wait, "wait"))
         else:
@@ -46,17 +49,22 @@ class LockCalls:
         return kv_pb2.LockResponse(header=self._backend.header(), acquired=token > 0, token=token)
 
     async def _wait(self, context: CallContext, name: bytes, lease: bytes, milliseconds: int) -> int:
-        with self._backend.session(context) as session:
-            timer = get_running_loop().call_later(milliseconds / 1000, _give_up, session)
-            try:
-                [reply] = await session.run([[WAIT, name, lease]])
-            finally:
-                timer.cancel()
+        session = self._backend.session(context)
+        session.require_command(WAIT, name, lease)
+        timer = get_running_loop().call_later(milliseconds / 1000, _give_up, session)
+        try:
+            [reply] = await session.run([[WAIT, name, lease]])
+        finally:
+            timer.cancel()
         return integer_of(reply)
 
     async def unlock(self, request: kv_pb2.UnlockRequest, context: CallContext) -> kv_pb2.UnlockResponse:
         """REDAN.UNLOCK."""
         args = [UNLOCK, self._name(request.name), lease_number(request.lease_id)]
+        try:
+            await check_lease(self._backend, context, request.lease_id, Use.LOCK)
+        except LeaseNotFound:
+            return kv_pb2.UnlockResponse(header=self._backend.header(), released=False)
         released = integer_of(await self._backend.one(context, 0, args)) == 1
         return kv_pb2.UnlockResponse(header=self._backend.header(), released=released)
 

@@ -20,7 +20,6 @@ from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
-from kvservice.grpc.request_ids import once
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
@@ -126,7 +125,7 @@ class MigrationService:
             name, *rest = composed(b"", specs, [args for _, args in placed]).args
             if self._has_shards and REPLAY.name_for(specs) in (REPLAY.writing, REPLAY.growing):
                 name = REPLAY.name_for(specs)
-            whole = once(self._table, [name, *rest], request.request_id)
+            whole = self._backend.session(context).once([name, *rest], request.request_id)
             replies = list_of(await self._backend.one(context, placed[0][0], whole))
             for place, reply in zip(placed, replies, strict=True):
                 if isinstance(reply, ErrorReply):

@@ -18,19 +18,18 @@ own validation to the API.
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Event, Future, Queue, Task, current_task, wait
+from asyncio import AbstractEventLoop, Event, Future, Queue, Task, wait
 from typing import Final, NamedTuple
 
 import grpc
 from google.protobuf.message import DecodeError
 
 from kvservice.errors import RedanError, RequestError
-from kvservice.grpc.backend import Backend, SessionEnded
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, NotAMessage
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.convert import encode_values
-from kvservice.grpc.request_ids import once
-from kvservice.grpc.session import IS_STALE, ApiSession
+from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
@@ -78,21 +77,17 @@ class Pipeline:
         # Send the headers now: grpc.aio refuses a status while they are queued with a first message that is unread.
         await self._context.send_initial_metadata(())
         sessions = self._backend.replica.this_node.sessions
-        with self._backend.session(self._context) as session:
-            task = current_task()
-            assert task is not None
-
-            session.on_killed = task.cancel
-            session.is_pipeline = True
-            # Registering the session makes it visible to CLIENT LIST and CLIENT KILL.
-            sessions[session.id] = session
-            reader: Task[None] = self._loop.create_task(self._read(session))
-            try:
-                await self._write(session)
-            finally:
-                sessions.pop(session.id, None)
-                reader.cancel()
-                self._gate.give_back(self._bytes)
+        session = self._backend.session(self._context)
+        session.is_pipeline = True
+        # CLIENT LIST shows a pipeline like a connection.
+        sessions[session.id] = session
+        reader: Task[None] = self._loop.create_task(self._read(session))
+        try:
+            await self._write(session)
+        finally:
+            sessions.pop(session.id, None)
+            reader.cancel()
+            self._gate.give_back(self._bytes)
 
     async def _read(self, session: ApiSession) -> None:
         read, put = self._context.read, self._batches.put
@@ -131,7 +126,7 @@ class Pipeline:
             for at, request_id in enumerate(request_ids):
                 if at not in wrong:
                     field = f"commands[{at}].request_id"
-                    commands[at] = once(self._backend.replica.table, commands[at], request_id, field)
+                    commands[at] = session.once(commands[at], request_id, field)
         if refused:
             # The other commands still run. The writer puts the errors back at their positions.
             commands = [args for position, args in enumerate(commands) if position not in wrong]

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvservice.cluster.group import Repairs
-from kvservice.errors import Loading, NoPermission
+from kvservice.errors import Loading
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.status import InvalidField
@@ -69,11 +69,7 @@ class RepairService:
 
     def _repairs(self, context: CallContext) -> Repairs:
         """Authorize the caller and return the comparison and repair objects. Raise Loading, NoPermission."""
-        with self._backend.session(context) as session:
-            if session.forbids is not None:
-                raise NoPermission(
-                    "this call can show or replace any key, so it needs a user with the rules +@all ~* &*"
-                )
+        self._backend.session(context).require_unrestricted("this call can show or replace any key")
         repairs = self._vitals.repairs() if self._vitals is not None else None
         if repairs is None:
             raise Loading

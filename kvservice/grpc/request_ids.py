@@ -8,15 +8,24 @@ google.aip.dev/155 (request identification).
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.commands.internal.request_ids import wrapped
 from kvservice.errors import RequestError
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args, CommandTable, leaf
-from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
+from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX, prefix_for
+from replication.feature_level import LEVEL_5
 
 
-def once(table: CommandTable, command: Args, request_id: str, field: str = "request_id") -> Args:
+@lru_cache(maxsize=1024)
+def owner_prefix(user: bytes, level: int) -> bytes:
+    """Return what makes a request id that of one user; empty while some member would not understand it."""
+    return prefix_for(user) if level >= LEVEL_5 else b""
+
+
+def once(table: CommandTable, command: Args, owner: bytes, request_id: str, field: str) -> Args:
     """Wrap a write for deduplication by ``request_id``; return any other command as it is. Raise InvalidField."""
     if not request_id:
         return command
@@ -33,5 +42,5 @@ def once(table: CommandTable, command: Args, request_id: str, field: str = "requ
     if not (spec.is_write and spec.is_data):
         return command
     if spec.blocking is not None and spec.blocking.may_wait(command):
-        return blocked_request_ids.wrapped(encoded, spec, command)
-    return wrapped(table, encoded, command)
+        return blocked_request_ids.wrapped(owner + encoded, spec, command)
+    return wrapped(table, owner + encoded, command)

@@ -30,12 +30,10 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[i
 
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair, shards
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.backup import BackupService
-from kvservice.grpc.callers import guarded
 from kvservice.grpc.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
 from kvservice.grpc.change_feed import ChangeFeedService
 from kvservice.grpc.cluster import ClusterService
@@ -129,6 +127,7 @@ class ApiServer:
         config = self._replica.config
         loop = asyncio.get_running_loop()
         backend = self._backend = Backend(self._connections, self._members, self.gate.unsent, loop)
+        self.gate.open_call = backend.open_call
         key_value = KeyValueService(backend, self.gate, loop)
         change_feed = ChangeFeedService(backend, loop)
         cluster = ClusterService(self._replica, self._node_health, self._members, self._vitals)
@@ -225,12 +224,12 @@ class ApiServer:
             _register(
                 server,
                 cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
-                _cluster_calls(self.gate, cluster, self._replica),
+                _cluster_calls(self.gate, cluster, backend),
             ),
             _register(
                 server,
                 backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
-                _backup_calls(self.gate, BackupService(backend), self._replica),
+                _backup_calls(self.gate, BackupService(backend), backend),
             ),
             _register(server, migration.SERVICE, migration.migration_calls(self.gate, backend)),
             _register(server, repair.SERVICE, repair.repair_calls(self.gate, backend, self._vitals)),
@@ -350,7 +349,7 @@ def _key_value_calls(
     return handlers
 
 
-def _cluster_calls(gate: Gate, service: ClusterService, replica: Replica) -> Mapping[str, Any]:
+def _cluster_calls(gate: Gate, service: ClusterService, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method of ClusterService."""
     calls = {
         "Status": service.status,
@@ -362,19 +361,19 @@ def _cluster_calls(gate: Gate, service: ClusterService, replica: Replica) -> Map
         "TakeSnapshot": service.take_snapshot,
     }
     return {
-        name: lambda method, call=call: unary(gate, method, guarded(replica, method.name, call))
+        name: lambda method, call=call: unary(gate, method, backend.guarded(method.name, call))
         for name, call in calls.items()
     }
 
 
-def _backup_calls(gate: Gate, service: BackupService, replica: Replica) -> Mapping[str, Any]:
+def _backup_calls(gate: Gate, service: BackupService, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method of BackupService."""
     return {
         "BeginBackup": lambda method: unary(gate, method, service.begin_backup),
         "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
         "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
         "RecordBackup": lambda method: unary(gate, method, service.record_backup),
-        "ReadShards": lambda method: unary(gate, method, guarded(replica, method.name, service.read_shards)),
+        "ReadShards": lambda method: unary(gate, method, backend.guarded(method.name, service.read_shards)),
         "AdoptPlan": lambda method: unary(gate, method, service.adopt_plan),
     }
 

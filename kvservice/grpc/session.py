@@ -9,20 +9,22 @@ States: open → closed. Replies delivered after closing are dropped, so the cli
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Future
+from asyncio import AbstractEventLoop, Future, Task, current_task
 from collections.abc import Callable
+from functools import partial
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from kvservice.dispatch.connections import Connections
-from kvservice.errors import DeadlinePassed
+from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
+from kvservice.grpc.request_ids import once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
-from kvservice.protocol.session import Forbids, Hold, Routing
-from kvservice.protocol.table import Args, CommandTable
+from kvservice.protocol.session import Hold, Routing, Session
+from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
 RESPONSE_SHARE: Final = 0.1
@@ -37,6 +39,13 @@ IS_STALE: Final = {
 """The value of ``Session.is_stale`` for each read mode."""
 
 
+class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named like the other errors
+    """The node is shutting down, or CLIENT KILL or a change of the user has ended the call."""
+
+    reason = "SESSION_ENDED"
+    default_text = "outcome: the node ended the call, and what it asked for may still be applied"
+
+
 def start_timeout(seconds: float) -> float:
     """Return how long a command may wait to be started, given the call's timeout.
 
@@ -46,18 +55,17 @@ def start_timeout(seconds: float) -> float:
     return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
 
 
-def check_select(forbids: Forbids | None, table: CommandTable, database: int) -> None:
-    """Raise NoPermission unless a user may use a database. As in Redis, any other than 0 needs SELECT."""
-    if database and forbids is not None:
-        error = forbids(table.by_name[b"SELECT"], [b"SELECT", b"%d" % database])
-        if error is not None:
-            raise error
-
-
 class ApiSession(CollectingSession[Future[list[Reply]]]):
     """One unary call, or one stream with all its batches."""
 
     routing = Routing.RELAYED
+    is_call = True
+    only_reads = False
+    """Whether the call is a stream that changes nothing, so that no outcome is in doubt when it is ended."""
+    task: Task[Any] | None = None
+    """The task that serves the call. It is cancelled if the session is closed from outside."""
+    error_when_closed: RedanError | None = None
+    """What the client gets in that case, if not SessionEnded."""
 
     def __init__(self, connections: Connections, address: str, loop: AbstractEventLoop) -> None:
         super().__init__(connections.next_session_id(), address, str(connections.config.grpc_addr.first), loop.time())
@@ -66,8 +74,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         self._connections = connections
         self._loop = loop
         self.is_killed = False
-        """Whether the session was closed from outside: by CLIENT KILL, a shutdown or a disk failure."""
-        self.on_killed: Callable[[], object] = lambda: None
+        """Whether it was closed from outside: by CLIENT KILL, a change of its user, a shutdown or a disk failure."""
         self.is_evicted = False
         """Whether the session was closed because of the node's client memory limit."""
         self.is_pipeline = False
@@ -75,13 +82,64 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         """Memory of the replies that have been delivered and not yet released."""
         self._kept: dict[Future[list[Reply]], int] = {}
 
+    def begin(self, user: bytes) -> None:
+        """Take the permissions of an authenticated user, and follow their changes until ``forget``."""
+        node = self._connections.this_node
+        node.rights.represent(self, user)
+        node.rights.note_early(self)
+        node.calls[self.id] = self
+
+    def unrestricted(self) -> ApiSession:
+        """Return a session with all permissions and the same deadline. The caller must ``forget`` it."""
+        session = ApiSession(self._connections, self.address, self._loop)
+        session.due_s = self.due_s
+        return session
+
+    def _refusal(self, args: Args) -> RedanError | None:
+        if self.forbids is None:
+            return None
+        # A name alone asks for the command, whatever its keys.
+        table = self._connections.table
+        return self.forbids(table.spec_for(args) if args[1:] else table.by_name[args[0].upper()], args)
+
+    def check(self, *args: bytes) -> None:
+        """Raise NoPermission unless the user may run a command now."""
+        if (error := self._refusal(args)) is not None:
+            raise error
+
+    def require(self, refusal: Callable[[], RedanError | None]) -> None:
+        """Raise what ``refusal`` returns for a restricted user, and end the call if a later change makes it refuse."""
+
+        def recheck(session: Session) -> None:
+            if (error := refusal()) is not None:
+                session.revoke(error)
+
+        if self.forbids is not None and (error := refusal()) is not None:
+            raise error
+        self.add_recheck(recheck)
+
+    def require_command(self, *args: bytes) -> None:
+        """Like ``require``, for the permission to run a command."""
+        self.require(partial(self._refusal, args))
+
+    def require_unrestricted(self, reason: str) -> None:
+        """Like ``require``, for all permissions."""
+        self.require(lambda: NoPermission(f"{reason}, so it needs a user with the rules +@all ~* &*"))
+
+    def once(self, command: Args, request_id: str, field: str = "request_id") -> Args:
+        """Wrap a write so that it runs once for a request id of this session's user. Raise InvalidField."""
+        replica = self._connections.replica
+        return once(replica.table, command, owner_prefix(self.user, replica.machine.level), request_id, field)
+
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
         self.due_s = self._connections.replica.timers.now() + start_timeout(seconds)
 
     def select(self, database: int) -> None:
         """Set the database for later commands. No command may be pending. Raise NoPermission."""
-        check_select(self.forbids, self._connections.replica.table, database)
+        # As in Redis, any other database than 0 needs SELECT. Each batch of a pipeline names its own.
+        if database:
+            (self.check if self.is_pipeline else self.require_command)(b"SELECT", b"%d" % database)
         self.db = database
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
@@ -99,8 +157,6 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), future))
         self._connections.submit(self, commands, None)
-        if self.holds:
-            self._connections.this_node.held_calls.add(self)
         if self.due_s < inf and Hold.PAUSE in self.holds:
             self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
         return future
@@ -140,17 +196,33 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def _count_buffers(self) -> None:
         self._connections.this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
 
+    def revoke(self, error: RedanError, /) -> None:
+        """End the call because its user has lost access, unless the call is the change that has caused that."""
+        if self.is_closed or (self.last_command.startswith("acl|") and not self.is_pipeline):
+            return
+        text = "outcome: the user has lost access during the call, and what it asked for may still be applied"
+        self.error_when_closed = error if self.only_reads else SessionEnded(text)
+        # An entry is being applied, so the session's waits are ended later. It gets no reply from now on.
+        self._loop.call_soon(self.forget)
+        self._kill()
+
     def close(self, after_replies: bool = True) -> None:
         """End the session from outside; may be called twice."""
         if not self.is_closed:
-            self.is_killed = True
+            self._kill()
             self.forget()
-            self.on_killed()
+
+    def _kill(self) -> None:
+        self.is_killed = self.is_closed = True
+        # A task that closes its own session would be cancelled only later, while it sends the status.
+        if self.task is not None and self.task is not current_task():
+            self.task.cancel()
 
     def forget(self) -> None:
         """Close the session and cancel its outstanding batches."""
         self.is_closed = True
         self.due_s = 0.0
+        self.task, self.rechecks = None, ()
         for _count, future in self.waiting:
             future.cancel()
         self.waiting.clear()
@@ -158,5 +230,5 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         if self._kept or self.coming_bytes:
             self._kept.clear()
             self._count_buffers()
-        self._connections.this_node.held_calls.discard(self)
+        self._connections.this_node.calls.pop(self.id, None)
         self._connections.disconnected(self)

@@ -12,7 +12,6 @@ from typing import Final
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, check_keys, check_not_empty, check_values, integer_of, known, list_of
-from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan_members import read_members
 from redan.kv.v1 import kv_pb2
 
@@ -80,7 +79,7 @@ class SetCalls:
             args = [command + b"STORE", destination, *keys]
             count = integer_of(await self._backend.once(context, request, args))
             return kv_pb2.SetCombineResponse(header=self._backend.header(), count=count)
-        read = once(self._backend.replica.table, [command, *keys], request.request_id)
+        read = self._backend.session(context).once([command, *keys], request.request_id)
         members = list_of(await self._backend.read(context, request, read))
         self._backend.check_size(members)
         return kv_pb2.SetCombineResponse(header=self._backend.header(), count=len(members), members=members)

@@ -19,9 +19,8 @@ from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal.shard_plans import GOAL, NOT_PREPARED, PREPARE, READ, UNPREPARE
 from kvservice.commands.internal.slot_sizes import SIZES
-from kvservice.errors import NoPermission, Overloaded, PlanRefused
+from kvservice.errors import Overloaded, PlanRefused
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.callers import guarded
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.status import InvalidField
 from kvservice.keyspace.slots import SLOTS
@@ -50,7 +49,7 @@ def shard_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
     service = ShardService(backend)
     calls: dict[str, UnaryCall] = {
-        "ListShards": guarded(backend.replica, "ListShards", service.list_shards),
+        "ListShards": backend.guarded("ListShards", service.list_shards),
         "PrepareShards": service.prepare_shards,
         "PlanShards": service.plan_shards,
         "ServeShard": service.serve_shard,
@@ -145,9 +144,7 @@ class ShardService:
         return pb.ServeShardResponse()
 
     def _authorize(self, context: CallContext) -> None:
-        with self._backend.session(context) as session:
-            if session.forbids is not None:
-                raise NoPermission("this call can move any key, so it needs a user with the rules +@all ~* &*")
+        self._backend.session(context).require_unrestricted("this call can move any key")
 
     async def _current_plan(self) -> Plan | None:
         """Return shard 0's plan, once this node's map follows it. Raise RedanError."""

@@ -55,6 +55,8 @@ class Report(msgspec.Struct, frozen=True):
     """How long the node has seen the same parcel in the outbox."""
     stamp_ms: int = 0
     """The time of the last entry that the node has applied."""
+    level: int = 0
+    """The shard's feature level; 0 from a node that knows no level above 4."""
 
     @property
     def leader_member(self) -> MemberView | None:

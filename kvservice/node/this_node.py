@@ -64,10 +64,10 @@ class ThisNode:
         """The connected clients by id."""
         self.buffers = ClientBuffers(config)
         """The memory of all clients' partly received commands and unsent replies."""
-        self.held_calls: set[Session] = set()
-        """gRPC and HTTP calls that are blocked. They are not among ``sessions``."""
+        self.calls: dict[int, Session] = {}
+        """The open gRPC and HTTP calls and relayed waits by id. CLIENT LIST shows only those among ``sessions``."""
         users = machine.context.tables.of(UserTable)
-        self.rights = Rights(config, table, users, self.sessions, self.describe)
+        self.rights = Rights(config, table, users, self.open_sessions, self.describe)
         """The ACL users."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
@@ -109,6 +109,9 @@ class ThisNode:
         """Submits internal commands to a shard, by its number and a database (shards/calls)."""
         self.change_shared: Callable[[Args, Callable[[list[Reply]], None]], None]
         """Submits an internal command that changes the users or the cluster-wide settings (shards/shared_state)."""
+        self.await_users: Callable[[int, Callable[[], None]], None] = lambda _revision, then: then()
+        self.await_users_in_shard: Callable[[int, Callable[[], None]], None] = self.await_users
+        """These call back when all nodes, or those of this shard, have a revision of the users (cluster/user_sync)."""
         self._own_settings: dict[str, str] = {}
         """This node's own values of the settings that the cluster overrides, by their Redis names."""
 
@@ -123,6 +126,14 @@ class ThisNode:
                 pairs.append((name, self._own_settings.pop(name)))
         if changed := change_redis_settings(self.config, pairs):
             self.config_changed(changed)
+
+    def open_sessions(self) -> list[Session]:
+        """Return every session that can stay open. A change of a user and CLIENT KILL go through these."""
+        return [*(self.sessions | self.calls).values()]
+
+    def clients(self) -> list[Session]:
+        """Return the sessions of this node's own clients, on every protocol."""
+        return [session for session in self.open_sessions() if not session.is_proxy]
 
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
@@ -153,6 +164,7 @@ class ThisNode:
             waiting=self.shard_map.waiting,
             outbox_seconds=self.shard_map.outbox_seconds,
             stamp_ms=self.machine.context.clock.stamp_ms,
+            level=self.machine.level,
         )
 
     def config_changed(self, fields: frozenset[str]) -> None:
@@ -171,7 +183,7 @@ class ThisNode:
         return sum(awaited.is_timed for awaited in self._awaited())
 
     def _awaited(self) -> list[Pending]:
-        return [each.awaited for each in {*self.sessions.values(), *self.held_calls} if each.awaited is not None]
+        return [each.awaited for each in self.clients() if each.awaited is not None]
 
     async def take_snapshot(self) -> None:
         """Write a snapshot and wait until it is on disk. Raises RedanError."""

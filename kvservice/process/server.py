@@ -30,6 +30,7 @@ from kvservice.cluster.group import RaftGroup
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.opening import open_directory
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.cluster.user_sync import UserSync
 from kvservice.cluster.view import GroupView
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
@@ -159,6 +160,7 @@ class Server:
         self.replica.begin_incarnation(config.name, incarnation)
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
         self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
+        UserSync(self.replica.this_node, self.members, self.peers)
         vitals = Vitals(
             self.replica.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )

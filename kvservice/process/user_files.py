@@ -222,6 +222,9 @@ class UserFiles:
                 f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             ) from None
         await self._propose(users, ALWAYS)
+        is_everywhere = asyncio.Event()
+        self._replica.this_node.await_users(self._rights.revision, is_everywhere.set)
+        await is_everywhere.wait()
 
     async def _save(self, path: Path) -> None:
         users = await asyncio.to_thread(readable, self._replica.table, dict(self._rights.rules))

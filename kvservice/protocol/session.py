@@ -91,6 +91,12 @@ class Session:
     """Whether the session is a whole network connection, and not one call on it."""
     is_shared = False
     """Whether the session carries the scripts of several connections (dispatch/forwarding/script_batches)."""
+    is_call = False
+    """Whether the session is a gRPC or HTTP call, which brings its own credentials."""
+    is_proxy = False
+    """Whether the session runs a relayed request for a client that has a session of its own (shards/relayed)."""
+    rechecks: tuple[Callable[[Session], None], ...] = ()
+    """Each ends a wait or a stream of the session if its user is no longer allowed to begin it."""
     is_tls = False
     """Whether the client is connected over TLS."""
     is_sentinel = False
@@ -265,8 +271,17 @@ class Session:
         self.takes_fast_path_but_for_rights = is_ready and not (is_limited or self.is_stale)
         self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None
 
+    def add_recheck(self, recheck: Callable[[Session], None]) -> None:
+        """Call ``recheck`` after every change of the session's user. An entry is being applied at that time."""
+        if recheck not in self.rechecks:
+            self.rechecks += (recheck,)
+
     def rights_changed(self) -> None:
         """Called when another client has changed this session's ACL rules."""
+
+    def revoke(self, _error: RedanError, /) -> None:
+        """End the session because its user has lost access. A client that has caused that itself gets its reply."""
+        self.close(after_replies=self.last_command.startswith("acl|"))
 
     @property
     def query_buffer_bytes(self) -> int:

@@ -140,7 +140,6 @@ class KeysAnywhere(NamedTuple):
 
 KEY_RANGE: Final = -1
 EVERY_KEY: Final = -2
-AS_CALL: Final = -3
 
 
 class CheckedAs(NamedTuple):
@@ -149,7 +148,7 @@ class CheckedAs(NamedTuple):
     command: str
     key_at: int = 0
     """Position of the key, or 0 for none. KEY_RANGE: arguments 1 and 2 bound a range. EVERY_KEY: all keys are needed.
-    AS_CALL: checked exactly like a call of ``command`` with argument 1."""
+    With a key, it is checked exactly like a call of ``command`` with the arguments from there on."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

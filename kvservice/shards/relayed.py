@@ -62,6 +62,8 @@ def watch_of(args: Args) -> bytes:
 class RelayedSession(CollectingSession[OnReplies]):
     """The session of one request."""
 
+    is_proxy = True
+
     def __init__(self, connections: Connections, request: Request) -> None:
         replica = connections.replica
         super().__init__(connections.next_session_id(), request.address, "", 0.0)
@@ -73,10 +75,12 @@ class RelayedSession(CollectingSession[OnReplies]):
         self.waited_s = request.waited_s
         replica.this_node.rights.represent(self, request.user)
         self.update_flags()
+        if request.user:
+            replica.this_node.calls[self.id] = self
 
     def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
         """Pass on the replies."""
-        self._release_memory()
+        self._release()
         submission(replies)
 
     def unblock(self) -> None:
@@ -101,7 +105,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         if self.is_closed:
             return
         self.is_closed, self.due_s = True, 0.0
-        self._release_memory()
+        self._release()
         self._connections.disconnected(self)
         for count, answered in self.waiting:
             answered([*self.collected, *[reply] * (count - len(self.collected))])
@@ -116,7 +120,8 @@ class RelayedSession(CollectingSession[OnReplies]):
         """Close the session because the node's client memory limit is exceeded."""
         self.close()
 
-    def _release_memory(self) -> None:
+    def _release(self) -> None:
+        self._connections.this_node.calls.pop(self.id, None)
         if self.coming_bytes:
             self.coming_bytes = 0
             self._connections.this_node.buffers.hold(self, 0)

@@ -35,6 +35,7 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
+from kvservice.state_machine.tables.request_ids import prefix_for
 from replication.feature_level import LEVEL_3, LEVEL_4
 
 Commands = list[list[bytes]]
@@ -302,7 +303,7 @@ class Mixer(Client):
     def _retry(self) -> Conversation:
         commands: list[Args] = [[b"SET", b"brief%d" % self._random.randrange(9), b"", b"PX", b"1"], [b"DBSIZE"]]
         whole = txn.composed([], [*map(TABLE.spec_for, commands)], commands, [])
-        request = [*request_ids.wrapped(TABLE, self._new_value(), whole)]
+        request = [*request_ids.wrapped(TABLE, prefix_for(self.name.encode()) + self._new_value(), whole)]
         self._unconfirmed = self._unconfirmed or (request, None)
         request, first = self._unconfirmed
         [reply] = yield [request]

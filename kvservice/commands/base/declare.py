@@ -78,6 +78,7 @@ class Fields(TypedDict, total=False):
     quick: bool
     begin: Callable[[Any, Args], Walk | None]
     needs_order: bool
+    find_level: Callable[[Args], int]
     slot_keys: KeyFinder
     checked_as: CheckedAs
     changes_only_tables: bool
@@ -108,7 +109,6 @@ class Options(Fields, total=False):
     check_growth: GrowthCheck
     makes_collection: bool
     begins_from: int
-    find_level: Callable[[Args], int]
     blocking: Blocking
     access: str
     runs_as: bytes

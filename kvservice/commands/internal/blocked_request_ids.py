@@ -33,7 +33,9 @@ def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
 
 def is_answered(context: Context, args: Args) -> bool:
     """Return whether a command is such a wrapper and its reply is remembered."""
-    return args[0].startswith(ONCE) and context.request_ids.knows(args[1])
+    if not args[0].startswith(ONCE):
+        return False
+    return context.request_ids.find(args[1], digest_of(context.db.index, args[COMMAND_AT:])) is not None
 
 
 def _run(spec: CommandSpec, context: Context, args: Args) -> Reply:

@@ -2,16 +2,18 @@
 
 In the log::
 
-    REDAN.LEASE.GRANT <ttl in ms>                creates a lease, and answers its number
+    REDAN.LEASE.GRANT <ttl in ms> [<owner>]      creates a lease, and answers its number
     REDAN.LEASE.KEEP <lease>                     renews it for its TTL, and answers the TTL
     REDAN.LEASE.REVOKE <lease>                   ends it, deletes its keys, and answers their number
     REDAN.LEASE.SET <lease> <key> <text> [NX|XX] [GET]
                                                  like SET, but the key expires with the lease
+    REDAN.LEASE.BORROW <lease>                   records that another user than its owner attaches its first key
     REDAN.LEASE.PASSED <lease> …                 removes each of these leases that has expired
 
 As reads::
 
     REDAN.LEASE.GET <lease> <0|1>                answers its remaining ms and its TTL; with 1 also its keys and locks
+    REDAN.LEASE.ACCESS <lease> <user>            answers what decides who may use it (grpc/lease_access)
     REDAN.LEASE.LIST <lease> <count>             answers the numbers of the leases after the given one
 
 Guarantees: an expired lease is LEASE_NOT_FOUND, even before it is removed.
@@ -30,6 +32,7 @@ from kvservice.protocol.table import Args, CheckedAs, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import at_home, with_home
 from kvservice.state_machine.tables.leases import Lease, LeaseTable
+from replication.feature_level import LEVEL_5
 
 GRANT: Final = b"REDAN.LEASE.GRANT"
 KEEP: Final = b"REDAN.LEASE.KEEP"
@@ -38,6 +41,8 @@ SET: Final = b"REDAN.LEASE.SET"
 PASSED: Final = b"REDAN.LEASE.PASSED"
 GET: Final = b"REDAN.LEASE.GET"
 LIST: Final = b"REDAN.LEASE.LIST"
+ACCESS: Final = b"REDAN.LEASE.ACCESS"
+BORROW: Final = b"REDAN.LEASE.BORROW"
 KEY_AT: Final = 2
 """Position of the key that is set."""
 
@@ -49,10 +54,36 @@ def live(context: Context, number: bytes) -> Lease:
     return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
 
 
-@command.internal(GRANT, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(
+    GRANT, -2, "write", level=2, find_level=lambda args: LEVEL_5 if args[2:] else 0, checked_as=CheckedAs("set"),
+    slot_keys=at_home,
+)  # fmt: skip
 def grant(context: Context, args: Args) -> Reply:
     """Create a lease."""
-    return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms).number
+    return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms, *map(bytes, args[2:])).number
+
+
+@command.internal(BORROW, 2, "write", level=LEVEL_5, slot_keys=at_home)
+def borrow(context: Context, args: Args) -> Reply:
+    """Mark a lease that has an owner as borrowed."""
+    lease = live(context, args[1])
+    context.tables.of(LeaseTable).update(lease._replace(is_borrowed=bool(lease.owner)))
+    return OK
+
+
+@command.internal(ACCESS, 3, "readonly", level=LEVEL_5, slot_keys=at_home)
+def access(context: Context, args: Args) -> Reply:
+    """Return a lease's owner, whether it is borrowed, whether it has locks, and its keys unless the user is the owner.
+
+    The reply is None for a number that no lease has had yet.
+    """
+    table = context.tables.of(LeaseTable)
+    if table.may_be_granted(int(args[1])):
+        return None
+    lease = live(context, args[1])
+    places = [] if lease.owner and lease.owner == args[2] else table.keys_of(lease, context.databases)
+    keys: list[Reply] = [[index, key] for index, key in places]
+    return [lease.owner, int(lease.is_borrowed), int(table.locks.are_used_by(lease.number)), keys]
 
 
 @command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)

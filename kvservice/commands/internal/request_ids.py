@@ -18,13 +18,20 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants
+from kvservice.commands.internal.leases import GRANT
 from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
-from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, digest_of, encode_kept_reply
+from kvservice.state_machine.tables.request_ids import (
+    HAS_READS,
+    MEASURED_BYTES_MAX,
+    as_sent,
+    digest_of,
+    encode_kept_reply,
+)
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.feature_level import LEVEL_4
 
@@ -45,6 +52,13 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
     if spec.is_script or any(table.spec_for(each).reads_node_state for each in inside):
         return [_NAMES.scripted, request_id, *command]
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
+
+
+def without_owner(args: Args) -> Args:
+    """Return a client's command as it is below feature level 5, where request ids and leases belong to no user."""
+    if args[0].startswith(ONCE):
+        return [args[0], as_sent(args[1]), *without_owner(args[COMMAND_AT:])]
+    return args[:2] if args[0] == GRANT else args
 
 
 @command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True)
@@ -68,6 +82,14 @@ def _remember_unless_refused(context: Context, spec: CommandSpec, args: Args, ar
         context.request_ids.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
 
 
+def _digest(context: Context, spec: CommandSpec, command: Args) -> bytes:
+    has_reads = spec.inside is not None and not spec.is_script
+    if command[0] == GRANT:
+        # A retry after an upgrade names an owner, which the first attempt did not.
+        command = without_owner(command)
+    return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
+
+
 def _for_digest(spec: CommandSpec, reply: Reply) -> Reply:
     """Keep the reply of a transaction out of the digest, because it includes reads."""
     return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
@@ -86,13 +108,9 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         assert spec is not None, f"the log holds the unknown command {command[0]!r}"
         return (leaf(spec, command) if spec.subcommands else spec), command
 
-    def digest(context: Context, spec: CommandSpec, command: Args) -> bytes:
-        has_reads = spec.inside is not None and not spec.is_script
-        return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
-
     def run(context: Context, args: Args) -> Reply:
         spec, command = inner(args)
-        request_id, arguments = args[1], digest(context, spec, command)
+        request_id, arguments = args[1], _digest(context, spec, command)
         if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return _for_digest(spec, first[0]) if context.tables.level >= LEVEL_4 else first[0]
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
@@ -107,7 +125,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
 
     def run_scripted(context: Context, args: Args) -> Several:
         spec, command = inner(args)
-        request_id, arguments = args[1], digest(context, spec, command)
+        request_id, arguments = args[1], _digest(context, spec, command)
         if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []

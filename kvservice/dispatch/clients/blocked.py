@@ -49,8 +49,7 @@ from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RequestError
-from kvservice.node.acl.users import Rights
+from kvservice.errors import LeadershipLost, Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -103,7 +102,6 @@ class BlockedClients:
         ids: UniqueIds,
         timers: Timers,
         internal: InternalClient,
-        rights: Rights,
         move_time: Callable[[], None],
     ) -> None:
         self._runner = runner
@@ -112,7 +110,6 @@ class BlockedClients:
         self._ids = ids
         self._timers = timers
         self._internal = internal
-        self._rights = rights
         self._move_time = move_time
         self._clients: dict[bytes, BlockedClient] = {}
         """By the name of the wait."""
@@ -137,12 +134,12 @@ class BlockedClients:
         table.on_refuse = self._refused
         table.on_due = self._arm
         table.on_taken = self._snapshot_installed
-        rights.on_change.append(self._rights_changed)
 
     def wait(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
         """Start a blocking command. The reply comes when there is data for it, or when it times out."""
         client = BlockedClient(session, spec, args, self._timers.now() - session.waited_s)
         self._by_session[session] = client
+        session.add_recheck(self._recheck)
         if spec.blocking is not None and spec.blocking.needs_key:
             self._needed.add(session, spec.blocking.keys(args))
         if spec.blocking is not None and spec.blocking.is_due is not None and (is_due := spec.blocking.is_due(args)):
@@ -164,9 +161,9 @@ class BlockedClients:
         client = BlockedClient(session, self._machine.table.spec_for(args), args, self._timers.now())
         client.name, client.snapshots = wait[1], self._snapshots - snapshots
         self._by_session[session] = self._clients[client.name] = client
-        if session.forbids is not None:
-            # Its ACL rules may have changed since the front admitted the command.
-            self._timers.after(0, partial(self._refuse_if_forbidden, client))
+        session.add_recheck(self._recheck)
+        # Its ACL rules may have changed since the front admitted the command.
+        self._recheck(session)
         caller = self._internal.new_session(session.db)
         caller.waiting.append((1, partial(self._leader_replied, client.name)))
         return client.pending, caller
@@ -205,26 +202,21 @@ class BlockedClients:
         self._internal.ask(0, [command], lambda replies: ended.resolve(replies[0]))
         return ended
 
-    def _rights_changed(self) -> None:
-        # Deferred, because an entry is being applied.
-        if self._by_session:
-            self._timers.after(0, self._refuse_forbidden)
-
-    def _refuse_forbidden(self) -> None:
-        """End the waits of clients whose ACL rules no longer allow their command."""
-        for client in [*self._by_session.values()]:
-            self._refuse_if_forbidden(client)
-
-    def _refuse_if_forbidden(self, client: BlockedClient) -> None:
-        session = client.session
-        if self._by_session.get(session) is not client:
+    def _recheck(self, session: Session) -> None:
+        """End the wait of a client whose ACL rules no longer allow its command."""
+        client = self._by_session.get(session)
+        if client is None or client.has_left or session.forbids is None:
             return
-        # The session of a gRPC or HTTP call still has the permissions with which it began.
-        self._rights.represent(session, session.user)
-        if session.forbids is not None and (error := session.forbids(client.spec, client.args)) is not None:
-            self.disconnected(session)
-            self._runner.stats.rejected(client.spec, error)
-            client.pending.resolve(ErrorReply(error))
+        if (error := session.forbids(client.spec, client.args)) is not None:
+            # The next command of the log could serve the client. The rest waits until no entry is being applied.
+            client.has_left = True
+            self._timers.after(0, partial(self._refuse, client, error))
+
+    def _refuse(self, client: BlockedClient, error: RedanError) -> None:
+        if self._by_session.get(client.session) is client:
+            self.disconnected(client.session)
+        self._runner.stats.rejected(client.spec, error)
+        client.pending.resolve(ErrorReply(error))
 
     # -- sending ------------------------------------------------------------------------------------------------------
 

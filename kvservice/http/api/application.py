@@ -11,7 +11,6 @@ Leaves to the caller: connections, TLS, probes and metrics (http/admin).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
 from typing import Final
 
 import msgspec
@@ -21,9 +20,8 @@ from starlette.types import Receive, Scope, Send
 
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError
-from kvservice.grpc.backend import SessionEnded
 from kvservice.grpc.calls import Gate
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards
 from kvservice.http.api.call import Call
@@ -87,17 +85,22 @@ class WebApplication:
         user = None if route.is_open else await guards.user_of(request, self._connections.replica)
         request_id = request_id_of(request)
         query = query_of(request, route.types.get("query", Strict))
-        async with received(request, self._gate, BODY_BYTES_MAX if route.has_body else UNUSED_BODY_BYTES_MAX) as body:
-            parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
-            arguments = {name: part for name, part in parts.items() if name in route.types}
-            session = self._open_session(request, user)
-            try:
+        body_bytes_max = BODY_BYTES_MAX if route.has_body else UNUSED_BODY_BYTES_MAX
+        # The session comes first, because the user may change while the body arrives.
+        session = self._open_session(request, user)
+        try:
+            async with received(request, self._gate, body_bytes_max) as body:
+                if session.is_closed:
+                    raise SessionEnded
+                session.end_in(ANSWER_SECONDS)
+                parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
+                arguments = {name: part for name, part in parts.items() if name in route.types}
                 call = Call(self._connections.replica, self._vitals, session, request_id)
-                result = await _while_wanted(request, route.handler(call, **arguments))
-                return self._json(request, result, route.status)
-            finally:
-                self._sessions.discard(session)
-                session.forget()
+                handler = session.task = asyncio.ensure_future(route.handler(call, **arguments))
+                return self._json(request, await _while_wanted(request, handler), route.status)
+        finally:
+            self._sessions.discard(session)
+            session.forget()
 
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
         return json_response(body, status, self._connections.this_node.buffers, guards.address_of(request))
@@ -105,11 +108,10 @@ class WebApplication:
     def _open_session(self, request: Request, user: bytes | None) -> ApiSession:
         session = ApiSession(self._connections, guards.address_of(request), asyncio.get_running_loop())
         session.is_tls = request.scope["scheme"] == "https"
-        session.end_in(ANSWER_SECONDS)
         if user is None:
             session.authenticated = False
         else:
-            self._connections.this_node.rights.represent(session, user)
+            session.begin(user)
         self._sessions.add(session)
         return session
 
@@ -126,9 +128,8 @@ def _route_of(request: Request) -> Route:
     return route
 
 
-async def _while_wanted(request: Request, handling: Awaitable[msgspec.Struct]) -> msgspec.Struct:
+async def _while_wanted(request: Request, handler: asyncio.Task[msgspec.Struct]) -> msgspec.Struct:
     """Return a handler's result, or cancel the handler if the client disconnects or the request times out."""
-    handler = asyncio.ensure_future(handling)
     # The body has been read, so the next message is the disconnect.
     disconnect = asyncio.ensure_future(request.receive())
     try:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from kvservice.commands.internal.txn import Comparison, composed
 from kvservice.dispatch.replica import Replica
 from kvservice.grpc.commands import check_database, succeeded
-from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import ApiSession
 from kvservice.health.monitor import Vitals
 from kvservice.http.api.decoding import IDEMPOTENCY_KEY
@@ -38,13 +37,11 @@ class Call:
 
     def require(self, *command: bytes) -> None:
         """Raise NoPermission unless the user may run a command."""
-        forbids, args = self.session.forbids, list(command)
-        if forbids is not None and (error := forbids(self.replica.table.spec_for(args), args)) is not None:
-            raise error
+        self.session.check(*command)
 
     async def run(self, *command: bytes) -> Reply:
         """Run a command and return its reply, or raise its error. Writes are deduplicated by Idempotency-Key."""
-        [reply] = await self.session.run([once(self.replica.table, list(command), self._request_id, IDEMPOTENCY_KEY)])
+        [reply] = await self.session.run([self.session.once(list(command), self._request_id, IDEMPOTENCY_KEY)])
         return succeeded(reply)
 
     async def transact(

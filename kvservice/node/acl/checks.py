@@ -21,8 +21,8 @@ from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.acl.key_specs import words_of_call
 from kvservice.node.acl.rules import BOTH, READ, WRITE, Selector, User
-from kvservice.protocol.glob import is_literal
-from kvservice.protocol.table import AS_CALL, EVERY_KEY, KEY_RANGE, Args, CheckedAs, CommandSpec, CommandTable
+from kvservice.protocol.glob import is_literal, literal_start
+from kvservice.protocol.table import EVERY_KEY, KEY_RANGE, Args, CheckedAs, CommandSpec, CommandTable
 
 COMMAND: Final = "command"
 KEY: Final = "key"
@@ -83,9 +83,9 @@ def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> De
     if "no_auth" in spec.flags:
         return None
     if (checked_as := spec.checked_as) is not None:
-        if checked_as.key_at == AS_CALL:
+        if checked_as.key_at > 0:
             name = checked_as.command.encode()
-            return denial(user, table, table.by_name[name], [name, args[1]])
+            return denial(user, table, table.by_name[name], [name, *args[checked_as.key_at :]])
         return _denial_of_call(user, checked_as, args)
     if table.is_internal(spec.name.upper().encode()):
         # Other internal commands are built from client commands that have been checked already.
@@ -110,9 +110,9 @@ def range_denial(user: User, command: str, first: bytes, end: bytes) -> Denial |
 
 
 def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> bool:
-    """Return whether one pattern of the form ``prefix*`` covers all keys of a range."""
-    if selector.has_all_keys:
-        return True
+    """Return whether one pattern of the form ``prefix*`` covers all keys of a range, or any its only key."""
+    if selector.has_all_keys or end == first + b"\0":
+        return may_access(selector, first, access)
     for pattern, allowed in selector.keys.items():
         prefix = pattern[:-1]
         if pattern[-1:] == b"*" and is_literal(prefix) and allowed & access == access and first.startswith(prefix):
@@ -129,11 +129,25 @@ def _denial_of_call(user: User, checked_as: CheckedAs, args: Args) -> Denial | N
         return range_denial(user, command, b"", b"")
     if place == KEY_RANGE:
         return range_denial(user, command, bytes(args[1]), bytes(args[2]))
-    key = bytes(args[place]) if place else b""
-    allowing = [each for each in user.selectors if command in each.allowed]
-    if not allowing:
-        return Denial(COMMAND, command.encode())
-    return None if not place or any(may_access(each, key) for each in allowing) else Denial(KEY, key)
+    return None if any(command in each.allowed for each in user.selectors) else Denial(COMMAND, command.encode())
+
+
+def may_set_keys_of(user: User, other: User) -> bool:
+    """Return whether a user may SET every key that another may. Users without any key have nothing in common."""
+    own, others = ([each for each in who.selectors if "set" in each.allowed] for who in (user, other))
+    patterns = [pattern for each in others for pattern, access in each.keys.items() if access & WRITE]
+    if not patterns or any(each.has_all_keys for each in others):
+        patterns = [b"*"]
+    return all(any(_writes_pattern(selector, pattern) for selector in own) for pattern in patterns)
+
+
+def _writes_pattern(selector: Selector, pattern: bytes) -> bool:
+    if is_literal(pattern):
+        return may_access(selector, pattern, WRITE)
+    if pattern in selector.keys and selector.keys[pattern] & WRITE:
+        return True
+    start = literal_start(pattern)
+    return _has_range(selector, start, prefix_end(start) or b"", WRITE)
 
 
 def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | None:

@@ -1,7 +1,8 @@
 """Authenticates the clients of a node and attaches their permissions (state_machine/tables/users, node/acl/rules).
 
 Every client is the user ``default`` until it authenticates. An unrestricted user costs no checks: ``forbids`` of its
-sessions is None, and their commands take the fast path. Changed rules apply to open sessions at once.
+sessions is None, and their commands take the fast path. Changed rules apply at once to every open session of
+every protocol (``_apply_to``).
 
 The default user has the passwords ``requirepass`` and ``requirepass_alternate`` in addition to those that ACL SETUSER
 gave it.
@@ -18,7 +19,7 @@ from functools import partial
 from time import monotonic
 from typing import Final, Protocol
 
-from kvservice.errors import RedanError
+from kvservice.errors import RedanError, WrongPassword
 from kvservice.node.acl.checks import channels_lost, denial, sort_refusal, unwrapped
 from kvservice.node.acl.log import AUTH, AccessLog
 from kvservice.node.acl.rules import User, digest_of
@@ -62,7 +63,7 @@ class Rights:
         config: Config,
         table: CommandTable,
         users: UserTable,
-        sessions: dict[int, Session],
+        sessions: Callable[[], list[Session]],
         describe: Callable[[Session], str],
     ) -> None:
         # describe: returns the line of CLIENT LIST about a session.
@@ -87,8 +88,6 @@ class Rights:
         self.expected = b""
         """The fingerprint of ``rules`` while they come from a file that the cluster has not loaded yet."""
         self.file: UserFile | None = None
-        self.on_change: list[Callable[[], None]] = []
-        """Called after the rules of the sessions have changed."""
         self.on_revision: dict[Callable[[], None], None] = {}
         """Called after any change of ``rules``, also one that concerns no session, such as a new user."""
         self.has_caught_up: Callable[[], bool] = lambda: True
@@ -100,7 +99,7 @@ class Rights:
         self.rules, self.revision, self.expected = dict(rules), revision, b""
         self._is_in_step = rules is self._users.rules
         self._known.clear()
-        self._changed([*self._sessions.values()])
+        self._changed(self._sessions())
 
     def expect(self, rules: Rules) -> None:
         """Check clients against the users of a file until the cluster has loaded them."""
@@ -125,24 +124,17 @@ class Rights:
             self.rules.pop(name, None)
         self.revision = self._users.revision
         self._known.pop(name, None)
-        self._changed(None if is_new else [session for session in self._sessions.values() if session.user == name])
+        self._changed([] if is_new else [session for session in self._sessions() if session.user == name])
 
-    def _changed(self, sessions: Sequence[Session] | None) -> None:
-        """Apply new rules to the connections that they concern. None means that no client can be concerned."""
+    def _changed(self, sessions: Sequence[Session]) -> None:
+        """Apply new rules to the sessions that they concern."""
         self.version += 1
-        if sessions is not None:
-            self._apply_to(sessions)
-            for listener in self.on_change:
-                listener()
+        for session in sessions:
+            self._apply_to(session)
         for listener in [*self.on_revision]:
             listener()
 
     # -- users --------------------------------------------------------------------------------------------------------
-
-    @property
-    def are_set(self) -> bool:
-        """Whether any user has rules. If not, every client may do everything."""
-        return bool(self.rules)
 
     @property
     def names(self) -> list[bytes]:
@@ -203,7 +195,7 @@ class Rights:
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
-        """Give a forwarded session the user that it has on its own node. An empty name means no restrictions."""
+        """Give a session a user that was authenticated elsewhere. An empty name means no restrictions."""
         session.user = name
         if name or session.forbids is not None:
             self._limit(session)
@@ -244,19 +236,23 @@ class Rights:
         count, _last_s = self._failures.get(address.rpartition(":")[0], (0, 0.0))
         return min(DELAY_SECONDS_MAX, DELAY_SECONDS * max(0, count - FAILURES_FREE))
 
-    def _apply_to(self, sessions: Sequence[Session]) -> None:
-        """Apply the current rules to some sessions, and close those whose user was deleted."""
-        for session in sessions:
-            user = self.find(session.user)
-            self._limit(session)
-            session.rights_changed()
-            if user is None or self.came_too_early(session):
-                # Close at once, or a blocked client would stay. A client that deleted its own user gets its reply.
-                session.close(after_replies=session.last_command.startswith("acl|"))
-                continue
-            names = [(name[1:], name[:1] == PATTERN) for name in session.subscribed_names]
-            if session.forbids is not None and names and channels_lost(user, names):
-                session.close()
+    def _apply_to(self, session: Session) -> None:
+        """Apply the current rules to a session, and end it, or what it has open, if they no longer allow that."""
+        user = self.find(session.user)
+        self._limit(session)
+        session.rights_changed()
+        # As in Redis, a connection that has logged in outlasts `off`. A call has no login apart from itself.
+        is_disabled = user is not None and not user.is_on and session.is_call
+        if not session.is_proxy and (user is None or is_disabled or self.came_too_early(session)):
+            session.revoke(WrongPassword())
+            return
+        if session.forbids is None:
+            return
+        names = [(name[1:], name[:1] == PATTERN) for name in session.subscribed_names]
+        if user is not None and channels_lost(user, names):
+            session.close()
+        for recheck in session.rechecks:
+            recheck(session)
 
     def _limit(self, session: Session) -> None:
         # A user that was deleted in the meantime has no permissions.

@@ -61,6 +61,8 @@ WHOAMI
     Return the user of this connection.
 """
 
+AWAIT_USERS: Final = b"REDAN.USERS.AWAIT"
+
 command = CommandGroup("server", plane=Plane.SERVER)
 
 
@@ -77,6 +79,7 @@ class Change:
         self._wanted = b""
         self._is_applied = False
         """Whether this node has had the wanted rules since the attempt began. Another change may follow at once."""
+        self._is_new = False
         self._version = 0
         """The version of the rules from which the attempt began."""
         self._waiting: tuple[Callable[[], bool], Callable[[], None]] | None = None
@@ -104,6 +107,7 @@ class Change:
                 self._wanted = user.stored_text()
             except BadRule as bad:
                 raise RequestError(f"Error in ACL SETUSER: {bad}") from None
+        self._is_new = not before and self._name != DEFAULT
         self._is_applied, self._version = before == self._wanted, rights.version
         rights.on_revision[self._rules_changed] = None
         self._call.node.change_shared([USER, self._name, before, self._wanted], self._answered)
@@ -114,10 +118,17 @@ class Change:
         if isinstance(reply, ErrorReply):
             self._end(reply)
         elif reply:
-            self._wait_for(lambda: self._is_applied, lambda: self._end(1))
+            self._wait_for(lambda: self._is_applied, self._await_other_nodes)
         else:
             # Another change came first, or this node is behind: try again from the user's newer rules.
             self._wait_for(lambda: self._rights.version != self._version, self._again)
+
+    def _await_other_nodes(self) -> None:
+        if self._is_new:
+            # Nobody loses access, and a node catches up before it refuses a password.
+            self._end(1)
+        else:
+            self._call.node.await_users(self._rights.revision, lambda: self._end(1))
 
     def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
         if is_so():
@@ -156,6 +167,14 @@ def _without_password(rule: bytes) -> bytes:
     if rule[:1] not in (b">", b"<"):
         return rule
     return (b"#" if rule[:1] == b">" else b"!") + digest_of(rule[1:])
+
+
+@command.internal(AWAIT_USERS, 2, "stale", level=5)
+def await_users(call: ServerCall, args: Args) -> Pending:
+    """Wait until the members of this shard have a revision of the users, for a node of another shard."""
+    pending = Pending()
+    call.node.await_users_in_shard(integer(args[1]), lambda: pending.resolve(OK))
+    return pending
 
 
 command.container("acl", "Commands about users.", HELP, since="6.0.0")

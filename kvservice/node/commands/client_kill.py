@@ -61,7 +61,7 @@ class KillFilter:
 
 
 def kill(call: ServerCall, args: Args) -> Reply:
-    """Close connections; answer OK in the old form and their number in the new one."""
+    """Close connections and calls; answer OK in the old form and their number in the new one."""
     old_form = len(args) == 3
     chosen = KillFilter()
     if old_form:
@@ -70,7 +70,7 @@ def kill(call: ServerCall, args: Args) -> Reply:
     else:
         _read_options(chosen, args, call.node.rights)
     now_s = time.monotonic()
-    doomed = [session for session in call.node.sessions.values() if chosen.matches(session, call.session, now_s)]
+    doomed = [session for session in call.node.clients() if chosen.matches(session, call.session, now_s)]
     for session in doomed:
         if session is call.session:
             call.ends_session = True

@@ -18,6 +18,7 @@ from kvservice.errors import NoPermission, RequestError
 from kvservice.node.cluster_shape import followers
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Status
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, KeysAfter, KeySpec, Plane
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
@@ -209,7 +210,13 @@ def sync(call: ServerCall, _args: Args) -> Pending:
         raise RequestError(f"SYNC is not supported: {_NO_REPLICAS}")
     if call.session.forbids is not None:
         raise NoPermission("an RDB file holds everything, so it needs a user with the rules +@all ~* &*")
+    call.session.add_recheck(_end_restricted_sync)
     return call.node.send_rdb(call.session)
+
+
+def _end_restricted_sync(session: Session) -> None:
+    if session.forbids is not None and session.awaited is not None and session.last_command == "sync":
+        session.close(after_replies=False)
 
 
 def _migrated_keys(args: Args) -> Sequence[bytes]:

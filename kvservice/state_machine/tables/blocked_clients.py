@@ -43,7 +43,7 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
-from kvservice.state_machine.tables.request_ids import RequestIdTable, digest_of
+from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
 
@@ -205,7 +205,7 @@ class BlockedClientTable:
         for key in wait.keys:
             self._by_place.setdefault((wait.db, key), OrderedDict())[wait.name] = wait
         if wait.request_id:
-            self._by_request.setdefault(wait.request_id, {})[wait.name] = wait
+            self._by_request.setdefault(as_sent(wait.request_id), {})[wait.name] = wait
         if wait.due_ms != NEVER_MS:
             heappush(self._deadlines, (wait.due_ms, wait.name))
             self._find_due()
@@ -230,7 +230,7 @@ class BlockedClientTable:
             # A key can appear twice in the command.
             if waits is not None and waits.pop(name, None) is not None and not waits:
                 del self._by_place[place]
-        if request_id := wait.request_id:
+        if request_id := as_sent(wait.request_id):
             del self._by_request[request_id][name]
             if not self._by_request[request_id]:
                 del self._by_request[request_id]
@@ -249,8 +249,9 @@ class BlockedClientTable:
     def _end_with_repetitions(self, wait: Wait, reply: Reply) -> None:
         """End a wait and all blocked retries of the same request."""
         self.end(wait.name, reply)
-        for other in [*self._by_request.get(wait.request_id, {}).values()]:
-            if (other.db, other.command) == (wait.db, wait.command):
+        for other in [*self._by_request.get(as_sent(wait.request_id), {}).values()]:
+            is_same_command = (other.db, other.command[2:]) == (wait.db, wait.command[2:])
+            if is_same_command and is_same_id(other.request_id, wait.request_id):
                 self.end(other.name, reply)
 
     def _find_due(self) -> None:

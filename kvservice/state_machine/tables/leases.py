@@ -61,11 +61,20 @@ class Lease(NamedTuple):
     number: int
     ttl_ms: int
     deadline_ms: int
+    owner: bytes = b""
+    """The user who was granted it; empty below feature level 5."""
+    is_borrowed: bool = False
+    """Whether another user has attached its first key, so that its keys do not show whom the owner trusts."""
+
+    @property
+    def record(self) -> Record:
+        """The fields for a snapshot. Without an owner they are those that earlier versions read."""
+        return [*self[:4], int(self.is_borrowed)] if self.owner else [*self[:3]]
 
     @property
     def digest(self) -> int:
         """A checksum of all fields."""
-        return int(google_crc32c.value(b"%d %d %d" % self))
+        return int(google_crc32c.value(b"%d %d %d%b" % self[:4])) + self.is_borrowed
 
 
 class LeaseTable:
@@ -102,11 +111,11 @@ class LeaseTable:
         self._last_number = max(self._last_number + 1, stamp_ms)
         return self._last_number
 
-    def grant(self, ttl_ms: int, stamp_ms: int) -> Lease:
+    def grant(self, ttl_ms: int, stamp_ms: int, owner: bytes = b"") -> Lease:
         """Create a lease. Raise Overloaded."""
         if len(self._leases) >= LEASES_MAX:
             raise Overloaded(f"there are {LEASES_MAX} leases, and more are not allowed")
-        lease = Lease(self.new_number(stamp_ms), ttl_ms, stamp_ms + ttl_ms)
+        lease = Lease(self.new_number(stamp_ms), ttl_ms, stamp_ms + ttl_ms, owner)
         self._add(lease)
         if self._deadlines[0][1] == lease.number:
             self.on_due()
@@ -137,8 +146,16 @@ class LeaseTable:
         ]
         for place in gone:
             self._detach(place)
-        renewed = self._leases[lease.number] = lease._replace(deadline_ms=deadline_ms)
-        self._digest += renewed.digest - lease.digest
+        self.update(lease._replace(deadline_ms=deadline_ms))
+
+    def update(self, lease: Lease) -> None:
+        """Replace the lease of the same number."""
+        self._digest += lease.digest - self._leases[lease.number].digest
+        self._leases[lease.number] = lease
+
+    def may_be_granted(self, number: int) -> bool:
+        """Return whether a future lease could get this number."""
+        return number > self._last_number
 
     def end(self, number: int, stamp_ms: int) -> None:
         """Remove a lease and hand its locks to the next waiters."""
@@ -323,7 +340,7 @@ class LeaseTable:
         places, numbers = [*self._places], [*self._places.values()]
         return chain(
             [self._last_number],
-            ([*lease] for lease in [*self._leases.values()]),
+            (lease.record for lease in [*self._leases.values()]),
             ([number, [*place]] for number, place in zip(numbers, places, strict=True)),
             self.locks.records(),
         )
@@ -335,6 +352,8 @@ class LeaseTable:
                 self._last_number = number
             case [int(number), int(ttl_ms), int(deadline_ms)] if number not in self._leases:
                 self._add(Lease(number, ttl_ms, deadline_ms))
+            case [int(number), int(ttl_ms), int(end_ms), bytes(owner), int(borrowed)] if number not in self._leases:
+                self._add(Lease(number, ttl_ms, end_ms, owner, bool(borrowed)))
             case [int(number), [int(index), bytes(key)]] if number in self._leases and (index, key) not in self._places:
                 self._attach(number, (index, key))
             case _:

@@ -100,6 +100,10 @@ class Locks:
         """Return the locks that a lease holds."""
         return [*self._names.get(lease, ())]
 
+    def are_used_by(self, lease: int) -> bool:
+        """Return whether a lease holds a lock or waits for one."""
+        return bool(self._names.get(lease) or self._calls.get(lease))
+
     def make_room(self, lease: int, name: bytes) -> None:
         """Check that a lease can hold one more lock. Raise LeaseFull or Overloaded."""
         if len(self._names.get(lease, ())) >= LOCKS_MAX:

@@ -5,6 +5,9 @@ are evicted beyond ``REQUESTS_MAX`` or ``BYTES_MAX``. At 1,000 such writes a sec
 retry, which is longer than any reasonable deadline. Answers that arrive from another shard keep their age, so that its
 old ones do not push out the recent ones of this shard.
 
+From feature level 5 on, a client's id begins with a prefix for its user, so users never share an id. During an upgrade,
+one attempt of a request may have the prefix while another lacks it. Those two match if the command is the same.
+
 Guarantees: the same calls give the same content and digest on every node. A retry gets the first reply only if it is
 the same command on the same database.
 Leaves to the caller: checking before a command runs, and recording after it ran (commands/internal/request_ids).
@@ -40,7 +43,9 @@ REQUEST_BYTES: Final = 200
 """The overhead of a request: its id, a digest, a tuple, and a dict entry."""
 ID_BYTES_MAX: Final = 64
 """A UUID has 36 as text."""
-
+OWNER_MARK: Final = b"\xff"
+OWNER_BYTES: Final = 16
+"""The length of a user's prefix. No other id is longer than this and begins with the mark, which is not UTF-8."""
 
 DIGEST_BYTES: Final = 16
 HAS_READS: Final = b"r"
@@ -108,6 +113,8 @@ class RequestIdTable:
         """Their times, numbers and ids, and those of some that have been removed since."""
         self._by_slot: dict[int, dict[bytes, None]] = {}
         """The ids of the answers that have a slot."""
+        self._owners: dict[bytes, int] = {}
+        """The number of answers for each user's prefix, and under b"" of those without one."""
         self.bytes_used = 0
         self.digest = 0
         """Sum of the digests of all answers."""
@@ -115,7 +122,7 @@ class RequestIdTable:
     def take(self, other: RequestIdTable) -> None:
         """Replace the content with that of another table."""
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
-        self._by_slot, self._newest_ms = other._by_slot, other._newest_ms
+        self._by_slot, self._newest_ms, self._owners = other._by_slot, other._newest_ms, other._owners
         self._late, self._late_heap, self._late_count = other._late, other._late_heap, other._late_count
 
     def __len__(self) -> int:
@@ -125,12 +132,23 @@ class RequestIdTable:
         """Return whether a request is remembered."""
         return request_id in self._answers
 
+    def find(self, request_id: bytes, arguments: bytes) -> Answer | None:
+        """Return the answer with this id, or else the one to the same request from the other side of an upgrade."""
+        answers = self._answers
+        if (answer := answers.get(request_id)) is not None:
+            return answer
+        if owner_of(request_id):
+            answer = answers.get(request_id[OWNER_BYTES:])
+            return answer if answer is not None and answer.arguments == arguments else None
+        found = [answers.get(owner + request_id) for owner in self._owners]
+        return min([each for each in found if each is not None and each.arguments == arguments], default=None)
+
     def first_reply(self, request_id: bytes, arguments: bytes) -> tuple[Reply] | None:
         """Return the first reply to a request, or None if the id is new or evicted.
 
         Raise RequestIdReused, ReplyNotKept, or the error that the first attempt got.
         """
-        answer = self._answers.get(request_id)
+        answer = self.find(request_id, arguments)
         if answer is None:
             return None
         if answer.arguments != arguments:
@@ -154,6 +172,8 @@ class RequestIdTable:
         """Append an answer, and evict the oldest ones beyond the limits."""
         assert answer.request_id not in self._answers, "a request is answered once"
         self._answers[answer.request_id] = answer
+        owner = owner_of(answer.request_id)
+        self._owners[owner] = self._owners.get(owner, 0) + 1
         self.bytes_used += answer.cost
         self.digest += answer.digest
         if answer.slot != NO_SLOT:
@@ -175,6 +195,10 @@ class RequestIdTable:
 
     def _remove(self, request_id: bytes) -> None:
         answer = self._answers.pop(request_id)
+        owner = owner_of(request_id)
+        self._owners[owner] -= 1
+        if not self._owners[owner]:
+            del self._owners[owner]
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
         self._late.pop(request_id, None)
@@ -196,6 +220,26 @@ class RequestIdTable:
     def answers(self) -> list[Answer]:
         """Return all answers, in the order of their arrival; they never change."""
         return list(self._answers.values())
+
+
+def prefix_for(user: bytes) -> bytes:
+    """Return what the request ids of a user begin with."""
+    return OWNER_MARK + blake2b(user, digest_size=OWNER_BYTES - len(OWNER_MARK)).digest()
+
+
+def owner_of(request_id: bytes) -> bytes:
+    """Return the user's prefix of an id; empty if it has none."""
+    return request_id[:OWNER_BYTES] if request_id[:1] == OWNER_MARK and len(request_id) > OWNER_BYTES else b""
+
+
+def as_sent(request_id: bytes) -> bytes:
+    """Return an id without the user's prefix."""
+    return request_id[len(owner_of(request_id)) :]
+
+
+def is_same_id(first: bytes, second: bytes) -> bool:
+    """Return whether two ids are equal, or differ only in that one has no user's prefix."""
+    return first in (second, as_sent(second)) or as_sent(first) == second
 
 
 def encode_kept_reply(reply: Reply) -> bytes:

@@ -131,7 +131,7 @@ async def test_a_call_that_waits_is_a_blocked_client(node: LocalNode, client: Cl
     await push(client, b"l", b"1")
     await waiting
     assert b"blocked_clients:0\r" in (await client.execute(b"INFO", b"clients")).verbatim.text
-    assert not node.replica.this_node.held_calls
+    assert not node.replica.this_node.calls
 
 
 async def test_a_wait_ends_without_a_value(client: Client) -> None:

@@ -156,7 +156,7 @@ async def user_from(host, replica, *headers):
 
 
 def replica_with(refusal=None, **settings):
-    rights = Rights(Config(**settings), TABLE, UserTable(), {}, str)
+    rights = Rights(Config(**settings), TABLE, UserTable(), list, str)
 
     def catch_up():
         caught_up = Pending()

@@ -1,0 +1,133 @@
+"""Decides what a restricted user may do with a lease. docs/security.md has the rules as a table.
+
+A lease's id is no secret. What protects it is its owner, and as in etcd the permissions on its keys. The lease is read
+before the call's own command, because each node interprets the rules of users itself, and a log entry must not.
+
+Guarantees: no key of another user keeps the owner from renewing a lease, attaching keys or using locks.
+Leaves to the caller: the call's own command, which is checked like any other.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from kvservice.commands.internal.leases import ACCESS, BORROW, GET, KEEP
+from kvservice.errors import LeaseNotFound, NoPermission
+from kvservice.grpc.backend import Backend
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import lease_number, list_of, succeeded
+from kvservice.grpc.session import ApiSession
+from kvservice.node.acl.checks import denial, may_set_keys_of
+from kvservice.node.acl.rules import User
+from kvservice.protocol.reply import ErrorReply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.shard_plan import HOME
+from kvservice.state_machine.tables.leases import Place
+from redan.kv.v1 import kv_pb2
+from replication.feature_level import LEVEL_5
+
+
+class Use(Enum):
+    """What a call does with a lease, apart from attaching a key."""
+
+    LIST_KEYS = auto()
+    RENEW = auto()
+    REVOKE = auto()
+    LOCK = auto()
+    """Takes or releases a lock."""
+
+
+class LeaseState(NamedTuple):
+    """The reply of REDAN.LEASE.ACCESS."""
+
+    owner: bytes
+    is_borrowed: bool
+    has_locks: bool
+    keys: list[Place]
+
+
+async def check_lease(backend: Backend, context: CallContext, lease_id: int, use: Use) -> None:
+    """Raise NoPermission unless the caller may use a lease in this way. Raise LeaseNotFound."""
+    session, number = backend.session(context), lease_number(lease_id)
+    if session.forbids is None:
+        return
+    session.check(*((GET, number, b"1") if use is Use.LIST_KEYS else (KEEP, number)))
+    # Listing and revoking read or delete the keys, so the owner needs the permission for them too.
+    lease = await _read(backend, session, number, skips_own_keys=use in (Use.RENEW, Use.LOCK))
+    if lease is None:
+        return
+    _check_keys(session, lease.keys, is_read=use is Use.LIST_KEYS)
+    if use is Use.LIST_KEYS or _other_owner(backend, session, lease) is None:
+        return
+    if use is Use.LOCK or lease.has_locks or not lease.keys or (use is Use.REVOKE and lease.is_borrowed):
+        raise NoPermission("the lease belongs to another user")
+
+
+async def check_attach(
+    backend: Backend, context: CallContext, request: kv_pb2.SetRequest | kv_pb2.CompareAndSwapRequest
+) -> None:
+    """Raise NoPermission if a request attaches its key to a lease, and the caller may not. Raise LeaseNotFound."""
+    session = backend.session(context)
+    if session.forbids is None or not request.lease_id:
+        return
+    number, place = lease_number(request.lease_id), (request.database, request.key)
+    _check_keys(session, [place])
+    if (lease := await _read(backend, session, number, skips_own_keys=True)) is None:
+        return
+    _check_keys(session, lease.keys)
+    if (owner := _other_owner(backend, session, lease)) is None:
+        return
+    table = backend.replica.table
+    # With a key that it may not write, the owner could no longer revoke its lease.
+    if any(denial(owner, table, table.spec_for(args), args) for args in _commands_for(place)):
+        raise NoPermission("the lease belongs to another user, who may not write this key")
+    if not (lease.keys or lease.is_borrowed):
+        [reply] = await session.run([[BORROW, number]])
+        succeeded(reply)
+
+
+def _commands_for(place: Place, *, is_read: bool = False) -> list[Args]:
+    """Return the commands by which a Redis client would write or read a key."""
+    database, key = place
+    command = [b"GET", key] if is_read else [b"SET", key, b""]
+    return [[b"SELECT", b"%d" % database], command] if database else [command]
+
+
+def _check_keys(session: ApiSession, keys: list[Place], *, is_read: bool = False) -> None:
+    for place in keys:
+        for args in _commands_for(place, is_read=is_read):
+            session.check(*args)
+
+
+def _other_owner(backend: Backend, session: ApiSession, lease: LeaseState) -> User | None:
+    """Return the owner of a lease; None if it has none, or the caller is the owner or may write all of its keys."""
+    rights = backend.replica.this_node.rights
+    owner = rights.find(lease.owner) if lease.owner and lease.owner != session.user else None
+    caller = rights.find(session.user)
+    return None if owner is None or (caller is not None and may_set_keys_of(caller, owner)) else owner
+
+
+async def _read(backend: Backend, session: ApiSession, number: bytes, *, skips_own_keys: bool) -> LeaseState | None:
+    """Return a lease, or None if it has ended: a retry with a request id may still get its first reply."""
+    has_owners = _has_owners(backend)
+    args = [ACCESS, number, session.user if skips_own_keys else b""] if has_owners else [GET, number, b"1"]
+    # This read is the node's own, so the caller needs no permission for it.
+    reader = session.unrestricted()
+    try:
+        reader.read_as(kv_pb2.READ_MODE_LINEARIZABLE)
+        [reply] = await reader.run([args])
+    finally:
+        reader.forget()
+    if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
+        return None
+    if reply is None:
+        # Otherwise the call could reach a lease that is granted to another user right now.
+        raise LeaseNotFound
+    return LeaseState(*list_of(reply)) if has_owners else LeaseState(b"", False, False, list_of(reply)[2])
+
+
+def _has_owners(backend: Backend) -> bool:
+    """Return whether both this shard and the one that has the leases are at a level that knows their owners."""
+    home = backend.replica.this_node.shard_map.report_of(HOME) if backend.config.shard != HOME else None
+    return backend.replica.machine.level >= LEVEL_5 and (home is None or home.level >= LEVEL_5)
