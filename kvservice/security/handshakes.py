@@ -14,6 +14,8 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from kvservice.sockets.tls_errors import clear_tls_errors
+
 HANDSHAKE_SECONDS: Final = 20.0
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 
@@ -111,6 +113,9 @@ async def secured(context: ssl.SSLContext, connected: socket.socket) -> ssl.SSLS
     except BaseException:
         wrapped.close()
         raise
+    finally:
+        # Also after success: OpenSSL ignores a failure to send the session tickets.
+        clear_tls_errors()
 
 
 async def _ready(watched: socket.socket, *, to_write: bool = False) -> None:

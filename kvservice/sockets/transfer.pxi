@@ -5,6 +5,8 @@
 
 from ssl import SSLSocket, SSLWantReadError, SSLWantWriteError
 
+from kvservice.sockets.tls_errors import clear_tls_errors
+
 from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.memoryview cimport PyMemoryView_FromMemory
@@ -37,6 +39,7 @@ cdef inline ssize_t receive(int descriptor, object tls, char* buffer, size_t roo
     except (SSLWantReadError, SSLWantWriteError):
         return NOT_NOW
     except OSError:
+        clear_tls_errors()
         return BROKEN
     memcpy(buffer, PyBytes_AS_STRING(record), PyBytes_GET_SIZE(record))
     return PyBytes_GET_SIZE(record)
@@ -54,6 +57,7 @@ cdef inline ssize_t transmit(int descriptor, object tls, char* buffer, size_t si
     except (SSLWantReadError, SSLWantWriteError):
         pass
     except OSError:
+        clear_tls_errors()
         return BROKEN
     return sent
 
@@ -65,5 +69,6 @@ cdef int close_socket(object connected) except -1:
             connected.unwrap()
         except OSError:
             pass
+        clear_tls_errors()
     connected.close()
     return 0
