@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
-from typing import Any, Self
+from typing import Any, Final, Self
+
+_PACKAGES: Final = ("kvservice", "persistence", "redan_testing", "replication")
 
 
 class ClusterError(RuntimeError):
@@ -52,8 +55,8 @@ class Cluster:
         self._lock = Lock()
         # In a session of its own, it survives a signal to the process group of the tests, and can clean up.
         self._supervisor = subprocess.Popen(
-            [sys.executable, "-m", "redan_testing.supervisor", str(timeout), str(nodes), *flags],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True,
+            [sys.executable, "-P", "-m", "redan_testing.supervisor", str(timeout), str(nodes), *flags],
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True, env=_environment(),
         )  # fmt: skip
         try:
             self.nodes = tuple(Node(**fields | {"log_path": Path(fields["log_path"])}) for fields in self._ask("start"))
@@ -105,3 +108,15 @@ class Cluster:
         if error:
             raise ClusterError(error)
         return result
+
+
+def _environment() -> dict[str, str]:
+    """Return the environment, without the folders in PYTHONPATH whose packages would hide those of Redan."""
+    own = Path(__file__).parent.parent.resolve()
+    folders = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
+    kept = [
+        str(folder)
+        for folder in folders
+        if folder == own or not any((folder / f"{name}{end}").exists() for name in _PACKAGES for end in ("", ".py"))
+    ]
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(kept)}

@@ -71,7 +71,7 @@ class LocalNode:
         """Start the process in its own session, so that Ctrl-C in the terminal does not reach it."""
         self._arguments = arguments
         self.directory.mkdir(parents=True, exist_ok=True)
-        command = [sys.executable, "-m", "kvservice", "serve", "--name", self.name]
+        command = [sys.executable, "-P", "-m", "kvservice", "serve", "--name", self.name]
         command += ["--data-dir", str(self.directory / "data")]
         for listener, port in self.ports.items():
             command += [f"--{listener}-addr", f"{HOST}:{port}"]

@@ -46,7 +46,7 @@ class ShardSetup:
             self._process = None
         if self.commands and self._process is None and all(node.is_ready() for node in self._home):
             with self.log_path.open("wb") as log:
-                command = [sys.executable, "-m", "kvservice", *self.commands[0]]
+                command = [sys.executable, "-P", "-m", "kvservice", *self.commands[0]]
                 self._process = subprocess.Popen(
                     command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environ, start_new_session=True
                 )

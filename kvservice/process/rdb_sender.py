@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from contextlib import suppress
+from pathlib import Path
+from subprocess import PIPE, Popen
 from tempfile import TemporaryFile
 from typing import IO, Final
 
@@ -67,18 +68,21 @@ class RdbSender:
         assert isinstance(index, int)
         await wait_for_index(self._replica, index)
         path = await new_snapshot(self._replica)
-        with await asyncio.to_thread(path.open, "rb") as snapshot:
-            child = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "kvservice.migration.snapshot_to_rdb",
-                stdin=snapshot, stdout=file, stderr=asyncio.subprocess.PIPE,
-            )  # fmt: skip
+        starting = asyncio.get_running_loop().run_in_executor(None, _start_conversion, path, file)
         try:
-            complaint = (await child.communicate())[1].decode(errors="replace").strip()
+            child = await asyncio.shield(starting)
+            complaint = (await asyncio.to_thread(child.communicate))[1].decode(errors="replace").strip()
         finally:
-            with suppress(ProcessLookupError):
-                child.kill()
+            (await starting).kill()
         if child.returncode:
             raise OSError(complaint.rpartition("\n")[2] or f"the conversion has ended with {child.returncode}")
+
+
+def _start_conversion(path: Path, file: IO[bytes]) -> Popen[bytes]:
+    """Start the child. Popen uses vfork, whereas uvloop would fork and stop the node to copy its page tables."""
+    command = [sys.executable, "-P", "-m", "kvservice.migration.snapshot_to_rdb"]
+    with path.open("rb") as snapshot:
+        return Popen(command, stdin=snapshot, stdout=file, stderr=PIPE)
 
 
 async def _send(file: IO[bytes], session: Session, pending: Pending) -> None:

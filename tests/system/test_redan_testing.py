@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -88,3 +89,23 @@ def test_a_wrong_setting_is_named(temporary):
     with pytest.raises(ClusterError, match="maxmemory"):
         Cluster(1, maxmemory="plenty")
     assert (processes_in(temporary), list(temporary.iterdir())) == ([], [])
+
+
+def test_a_cluster_and_sync_ignore_the_packages_of_the_project_and_do_not_fork(tmp_path, monkeypatch):
+    for name in ("kvservice", "persistence", "replication", "redan_testing"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "__init__.py").write_text("raise SystemExit('imported from the project')")
+    (hooks := tmp_path / "hooks").mkdir()
+    (hooks / "sitecustomize.py").write_text(
+        "import os; open('hooked', 'w').close(); os.register_at_fork(before=lambda: open('forked', 'w').close())"
+    )
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(["", str(tmp_path), str(hooks), str(ROOT)]))
+    with Cluster(1) as cluster:
+        [node] = cluster.nodes
+        with socket.create_connection((node.host, node.port), TIMEOUT_S) as peer, peer.makefile("rb") as replies:
+            peer.sendall(b"REPLCONF rdb-only 1\r\nSYNC\r\n")
+            assert replies.readline() == b"+OK\r\n"
+            assert replies.read(int(replies.readline()[1:])).startswith(b"REDIS")
+    assert (tmp_path / "hooked").exists()
+    assert not (tmp_path / "forked").exists()
