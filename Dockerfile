@@ -47,6 +47,7 @@ RUN apt-get update \
 COPY --from=build /opt/redan /opt/redan
 ENV PATH=/opt/redan/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
+    PYTHONSAFEPATH=1 \
     PYTHONUNBUFFERED=1 \
     REDAN_DATA_DIR=/data \
     REDAN_RESP_ADDR=[::]:6379 \
