@@ -10,6 +10,7 @@ Leaves to the caller: creating the bucket.
 
 from __future__ import annotations
 
+import os
 import re
 from asyncio import gather, sleep
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -23,6 +24,7 @@ from obstore.store import S3Store
 
 from kvservice.backup.errors import StoreError
 from kvservice.backup.s3_settings import settings_of
+from kvservice.settings.written_text import bare
 
 RETRIES_MAX: Final = 5
 """With obstore's backoff, a server that is down is reported within a few seconds."""
@@ -30,9 +32,17 @@ SILENCE: Final = timedelta(minutes=2)
 """The timeout of one request, enough for an 8 MiB file at 70 KB/s."""
 BUSY_PAUSES_SECONDS: Final = (1, 2, 4, 8, 15, 15, 15)
 """Further retries, for a minute in all, if the server responds but asks for fewer requests."""
+TRANSIENT_PAUSES_SECONDS: Final = (0.1, 0.5, 2)
+"""Further retries of an interrupted request, which obstore repeats only in some cases."""
 DELETES_MAX: Final = 16
 """Concurrent DELETE requests."""
 _BUSY: Final = re.compile(r"status code: (?:429|503)\b|<Code>SlowDown<")
+_TRANSIENT: Final = re.compile(
+    r"<Code>(?:RequestTimeout|IncompleteBody|OperationAborted)<"
+    r"|kind: (?:ConnectionReset|ConnectionAborted|BrokenPipe|UnexpectedEof)|IncompleteMessage"
+    r"|performing DELETE .*kind: Timeout",
+    re.DOTALL,
+)
 _WANTS_CHECKSUM: Final = re.compile("Content-?MD5|x-amz-checksum", re.IGNORECASE)
 
 T = TypeVar("T")
@@ -44,6 +54,7 @@ class BucketStore:
     def __init__(self, target: str, environment: Mapping[str, str]) -> None:
         self._settings = settings_of(target, environment)
         self.target = f"s3://{self._settings.bucket}/{self._settings.prefix}".rstrip("/")
+        _clean_environment()
         self._store = self._open()
 
     def _open(self, **config: str) -> S3Store:
@@ -119,18 +130,28 @@ class BucketStore:
                     raise outcome
 
     async def _run(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Run an idempotent request, and repeat it while the server is busy. Raises StoreError."""
-        pauses = iter(BUSY_PAUSES_SECONDS)
+        """Run an idempotent request, and repeat it if it is interrupted or the server is busy. Raises StoreError."""
+        retries = {_BUSY: iter(BUSY_PAUSES_SECONDS), _TRANSIENT: iter(TRANSIENT_PAUSES_SECONDS)}
         while True:
             try:
                 return await request()
             except (BaseError, OSError, ValueError) as error:
-                if not _BUSY.search(str(error)) or (pause_seconds := next(pauses, None)) is None:
+                pauses = next((left for kind, left in retries.items() if kind.search(str(error))), None)
+                if pauses is None or (pause_seconds := next(pauses, None)) is None:
                     raise self._error_of(error) from None
             await sleep(pause_seconds)
 
     def _error_of(self, error: Exception) -> StoreError:
         return StoreError(f"{self.target}: {_cause_of(str(error))}")
+
+
+def _clean_environment() -> None:
+    """Make obstore, which reads the AWS_* variables itself, see them as Redan does: stripped, and unset if empty."""
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        if value := bare(os.environ[name]):
+            os.environ[name] = value
+        else:
+            del os.environ[name]
 
 
 def _cause_of(text: str) -> str:

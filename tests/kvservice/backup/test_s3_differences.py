@@ -1,8 +1,11 @@
 """The bucket store against a mock of servers that differ from a plain bucket at Amazon."""
 
 import os
+import socket
+import struct
 import threading
 from base64 import b64encode
+from datetime import timedelta
 from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
@@ -21,6 +24,9 @@ class Bucket(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
         checksum = self.headers.get("x-amz-checksum-sha256")
         server.methods.append(self.command)
+        server.headers = self.headers
+        if server.faults:
+            return server.faults.pop()(self)
         if server.refusals:
             return self.refuse(*server.refusals.pop())
         if self.command == "POST":
@@ -48,6 +54,22 @@ class Bucket(BaseHTTPRequestHandler):
 
     do_GET = do_PUT = do_POST = do_DELETE = serve  # noqa: N815
 
+    def reset(self):
+        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        os.close(self.connection.detach())
+
+    def hang_up(self):
+        self.close_connection = True
+
+    def stay_silent(self):
+        self.rfile.read(1)
+
+    def time_out(self):
+        self.refuse(400, "RequestTimeout")
+
+    def truncate(self):
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\na")
+
     def refuse(self, status, code, text="Refused"):
         self.answer(status, f"<Error><Code>{code}</Code><Message>{text}</Message></Error>".encode())
 
@@ -71,6 +93,7 @@ class Server(ThreadingHTTPServer):
 def bucket():
     with Server(("127.0.0.1", 0), Bucket) as server:
         server.files, server.methods, server.refusals, server.is_locked = {}, [], [], False
+        server.faults = []
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
@@ -90,11 +113,20 @@ def pauses(monkeypatch):
 
 
 @pytest.fixture
-def store(bucket, pauses, monkeypatch):
+def environment(bucket, pauses, monkeypatch):
+    """The environment of this process, in which every address that obstore may use is that of the mock."""
     for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
     keys = {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "secret-word"}
-    return s3.BucketStore("s3://bucket", {**keys, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{bucket.server_port}"})
+    urls = dict.fromkeys(("AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"), f"http://127.0.0.1:{bucket.server_port}")
+    for name, value in (keys | urls).items():
+        monkeypatch.setenv(name, value)
+    return os.environ
+
+
+@pytest.fixture
+def store(environment):
+    return s3.BucketStore("s3://bucket", environment)
 
 
 async def test_files_are_deleted_without_the_bulk_request_even_if_some_are_missing(bucket, store):
@@ -139,3 +171,57 @@ async def test_only_a_busy_server_is_waited_for_and_only_for_a_minute(bucket, st
     with pytest.raises(StoreError, match=f"^s3://bucket: {code}: Refused$"):
         await store.put("a", b"a")
     assert sum(pauses) == seconds
+
+
+@pytest.mark.parametrize("fault", [Bucket.reset, Bucket.hang_up, Bucket.time_out])
+async def test_every_request_is_repeated_after_a_transient_error(bucket, store, fault):
+    requests = {
+        "put": (["log/a", b"abc"], None),
+        "get": (["log/a"], b"abc"),
+        "sizes": (["log"], {"log/a": 3}),
+        "is_empty": ([], False),
+        "delete": ([["log/a"]], None),
+    }
+    assert set(requests) == {name for name in vars(s3.BucketStore) if not name.startswith("_")}
+    for name, (arguments, expected) in requests.items():
+        bucket.faults = [fault]
+        assert await getattr(store, name)(*arguments) == expected
+    assert (bucket.files, len(bucket.methods)) == ({}, 2 * len(requests))
+
+
+async def test_a_truncated_response_is_requested_again(bucket, store):
+    bucket.files["log/a"], bucket.faults = b"abc", [Bucket.truncate]
+    assert await store.get("log/a") == b"abc"
+    bucket.faults = [Bucket.truncate]
+    assert await store.sizes("log") == {"log/a": 3}
+
+
+@pytest.mark.slow
+async def test_an_unanswered_delete_is_repeated(bucket, environment, monkeypatch):
+    monkeypatch.setattr(s3, "SILENCE", timedelta(seconds=1))
+    bucket.files["a"], bucket.faults = b"abc", [Bucket.stay_silent]
+    await s3.BucketStore("s3://bucket", environment).delete(["a"])
+    assert bucket.files == {}
+
+
+async def test_a_transient_error_that_persists_is_reported_after_four_attempts(bucket, store):
+    bucket.faults = [Bucket.time_out] * 100
+    with pytest.raises(StoreError, match="RequestTimeout"):
+        await store.put("a", b"a")
+    assert bucket.methods == ["PUT"] * 4
+
+
+@pytest.mark.parametrize(
+    ("name", "header", "value", "sent"),
+    [
+        ("AWS_SESSION_TOKEN", "x-amz-security-token", "", None),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "x-amz-server-side-encryption", " ", None),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "x-amz-server-side-encryption", "AES256\n", "AES256"),
+    ],
+)
+async def test_variables_are_stripped_and_empty_ones_are_unset(
+    bucket, environment, monkeypatch, name, header, value, sent
+):
+    monkeypatch.setenv(name, value)
+    await s3.BucketStore("s3://bucket", environment).put("a", b"a")
+    assert bucket.headers.get(header) == sent
