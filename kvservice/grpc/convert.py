@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.grpc.status import code_of, outcome_of, text_of
+from kvservice.grpc.status import code_of, outcome_of, prefix_of, text_of
 from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_size import size_of
@@ -114,7 +114,7 @@ def to_error(error: RedanError) -> kv_pb2.CommandError:
         code=code_of(error).value[0],
         reason=error.reason,
         outcome=outcome_of(error),
-        prefix=error.resp_prefix,
+        prefix=prefix_of(error),
         message=text_of(error),
     )
 

@@ -62,6 +62,11 @@ def text_of(error: RedanError) -> str:
     return _bounded(error.text)
 
 
+def prefix_of(error: RedanError) -> str:
+    """Return the first word of an error, which a script may choose, as valid Unicode of bounded length."""
+    return _bounded(error.resp_prefix)
+
+
 def _bounded(text: str) -> str:
     """Return as much of a text as fits into a trailer, where a byte that is not printable ASCII takes three."""
     text = text[:TEXT_BYTES_MAX].encode("utf-8", "surrogateescape").decode("utf-8", "replace")
@@ -76,8 +81,10 @@ def _bounded(text: str) -> str:
 def status_of(error: RedanError) -> status_pb2.Status:
     """Return the status of a call that ends with an error."""
     outcome = kv_pb2.Outcome.Name(outcome_of(error)).removeprefix("OUTCOME_").lower()
-    status = status_pb2.Status(code=code_of(error).value[0], message=text_of(error))
-    metadata = {"outcome": outcome, "prefix": error.resp_prefix, **error.metadata}
+    # A script's error may be a single word, or empty.
+    message = next(text for text in (text_of(error), prefix_of(error), error.reason) if text.strip())
+    status = status_pb2.Status(code=code_of(error).value[0], message=message)
+    metadata = {"outcome": outcome, "prefix": prefix_of(error), **error.metadata}
     status.details.add().Pack(error_details_pb2.ErrorInfo(reason=error.reason, domain=DOMAIN, metadata=metadata))
     if isinstance(error, InvalidField):
         violation = error_details_pb2.BadRequest.FieldViolation(

@@ -53,6 +53,8 @@ class LabeledFigure(NamedTuple):
     """Returns the values by label, or None if there is nothing to report now."""
     metrics: Mapping[str, tuple[str, str]] = {}
     """The metric name and help text of each value that is exported."""
+    read_public: Callable[[Reading], Mapping[str, Parts]] | None = None
+    """Replaces ``read`` for /metrics, if clients can choose the labels."""
 
 
 def _always(value: Value, fields: str) -> list[Figure]:
@@ -405,7 +407,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     })],
     "Errorstats": [LabeledFigure(
         "errorstat_", "error", lambda r: {prefix: {"count": count} for prefix, count in r.stats.errors.items()},
-        {"count": ("redan_error_replies_total", "Error replies by their first word.")},
+        {"count": ("redan_error_replies_total", "Error replies by their first word; OTHER if a script chose it.")},
+        lambda r: {prefix: {"count": count} for prefix, count in r.stats.public_errors().items()},
     )],
     "Latencystats": [LabeledFigure("latency_percentiles_usec_", "command", Reading.latencies)],
     "Cluster": [

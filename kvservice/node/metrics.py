@@ -126,7 +126,7 @@ def figures(node: ThisNode, sections: Collection[str]) -> Iterator[Metric]:
     reading = Reading(node)
     for figure in chain.from_iterable(FIGURES[section] for section in FIGURES if section in sections):
         if isinstance(figure, LabeledFigure):
-            by_label = figure.read(reading)
+            by_label = (figure.read_public or figure.read)(reading)
             for part, (name, text) in figure.metrics.items():
                 if by_label is None:
                     break

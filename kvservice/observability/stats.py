@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from kvservice import errors
 from kvservice.errors import RedanError
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.observability.latency_monitor import LatencyMonitor
@@ -22,6 +23,11 @@ from persistence.portable import resident_bytes
 
 ERRORS_MAX: Final = 128
 """Kinds of errors that are counted one by one; more count in the total only, as in Redis."""
+OWN_PREFIXES: Final = frozenset(
+    {kind.resp_prefix for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, RedanError)}
+    | {"DENIED", "NOQUORUM", "NOTBUSY"}
+)
+"""The first words of Redan's own errors. They are counted even beyond ERRORS_MAX, which scripts can use up."""
 PREFIX_CHARACTERS_MAX: Final = 32
 RATE_SAMPLES: Final = 16
 """Samples that a rate is the mean of: 1.6 s at ten a second, as in Redis."""
@@ -194,6 +200,12 @@ class Stats:
         """Return the stats per command, omitting specs without a summary, which are internal commands."""
         return [(spec, stats) for spec, stats in self.commands.items() if spec.summary]
 
+    def public_errors(self) -> dict[str, int]:
+        """Return the error counts for /metrics, which needs no password: words that scripts chose count as OTHER."""
+        counts = {prefix: count for prefix, count in self.errors.items() if prefix in OWN_PREFIXES}
+        others = self.error_replies - sum(counts.values())
+        return counts | {"OTHER": others} if others else counts
+
     def ran(self, spec: CommandSpec, count: int, spent_ns: int, latency_us: int) -> None:
         """Count ``count`` commands that took ``spent_ns`` together, each answered after ``latency_us``; hot."""
         stats = self.commands.get(spec)
@@ -238,9 +250,9 @@ class Stats:
 
     def _count_error(self, error: RedanError) -> None:
         self.error_replies += 1
-        # A script chooses the prefix of its errors, and INFO and /metrics print it.
+        # A script chooses the prefix of its errors, and INFO prints it.
         prefix = printable(error.resp_prefix[:PREFIX_CHARACTERS_MAX]).replace(":", "_")
-        if prefix in self.errors or len(self.errors) < ERRORS_MAX:
+        if prefix in self.errors or prefix in OWN_PREFIXES or len(self.errors) < ERRORS_MAX:
             self.errors[prefix] = self.errors.get(prefix, 0) + 1
 
     def sample(self, now_s: float, memory_bytes: int) -> None:

@@ -1,11 +1,15 @@
 from __future__ import annotations
 
+import re
+
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.errors import NoAuthentication, OutOfMemory, RedanError, RequestError, WrongType
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import ERRORS_MAX, RATE_SAMPLES, PeerTraffic, Rate, Stats
 from kvservice.protocol.table import CommandSpec
+from kvservice.scripting.values import error_reply_of
 from kvservice.settings.config import Config
+from tests.harness.process import ROOT
 
 
 def spec(name: bytes) -> CommandSpec:
@@ -118,3 +122,13 @@ def test_specs_that_stand_for_no_command_are_not_told() -> None:
 
 def test_every_command_can_be_told() -> None:
     assert [told.name for top in TABLE.specs for told in (top, *top.subcommands.values()) if not told.summary] == []
+
+
+def test_only_the_prefixes_that_the_program_declares_are_public_and_scripts_cannot_crowd_them_out():
+    source = "".join(path.read_text() for path in (ROOT / "kvservice").rglob("*.py"))
+    declared = set(re.findall(r'resp_prefix = "(\w+)"', source))
+    stats = Stats(Config())
+    for prefix in [*map(str, range(ERRORS_MAX + 1)), *declared]:
+        stats.rejected(None, error_reply_of(prefix.encode()).cause)
+    assert "OOM" in declared
+    assert stats.public_errors() == dict.fromkeys(declared, 1) | {"OTHER": ERRORS_MAX + 1}
