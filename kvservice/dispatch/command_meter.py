@@ -6,12 +6,12 @@ Leaves to the caller: the slow log for node commands, whose reply may come later
 
 from __future__ import annotations
 
-from itertools import chain
 from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.internal_client import InternalSession
+from kvservice.observability.shown_commands import as_one_command
 from kvservice.observability.stats import Stats
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -71,12 +71,14 @@ class CommandMeter:
             # At a threshold of 0, the command is logged when it is answered (dispatch/clients/blocked).
             if not self.logs_all:
                 client, command = session.logged_as
-                self._stats.slowlog.note(command, microseconds, client)
+                self.log(command, microseconds, client)
         elif microseconds >= self._slow_us:
-            # A transaction is logged with the arguments of all its commands.
-            args = args if spec.inside is None else [b"EXEC", *chain.from_iterable(spec.inside(args))]
-            self._stats.slowlog.note(args, microseconds, session)
+            self.log(args, microseconds, session)
         self._stats.latency.note("fast-command" if "fast" in spec.flags else "command", microseconds / 1000)
+
+    def log(self, args: Args, microseconds: int, session: Session) -> None:
+        """Add a command to the slow log as its client sent it, if it reached the threshold."""
+        self._stats.slowlog.note(as_one_command(self._machine.table, args), microseconds, session)
 
     def count_failures(self) -> None:
         """Move the failures that the machine has collected into the statistics."""

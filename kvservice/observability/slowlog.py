@@ -13,18 +13,13 @@ from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple
 
+from kvservice.observability.shown_commands import redacted
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.settings.config import Config
 
 ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
-REDACTED: Final = b"(redacted)"
-OPTIONS_WITH_SECRETS: Final = {
-    b"HELLO": (1, {b"AUTH": 2, b"SETNAME": 1}),
-    b"MIGRATE": (6, {b"AUTH": 1, b"AUTH2": 2}),
-}
-"""Where a command's options may begin, and how many operands each has. An operand may look like an option."""
 
 
 class SlowCommand(NamedTuple):
@@ -70,28 +65,6 @@ class SlowLog:
     def clear(self) -> None:
         """Delete all entries. As in Redis, the ids keep counting."""
         self._entries.clear()
-
-
-def redacted(args: Args) -> Args:
-    """Return a command with its passwords replaced."""
-    name = bytes(args[0]).upper()
-    if name == b"AUTH":
-        return [args[0], *[REDACTED] * (len(args) - 1)]
-    kept = list(args)
-    upper = [arg.upper() if len(arg) < 32 else arg for arg in args]
-    if name == b"ACL" and upper[1:2] == [b"SETUSER"]:
-        kept[2:] = [REDACTED] * len(kept[2:])
-    at, options = OPTIONS_WITH_SECRETS.get(name, (len(args), {}))
-    while at < len(args):
-        count = options.get(upper[at], 0)
-        if upper[at] != b"SETNAME":
-            kept[at + 1 : at + 1 + count] = [REDACTED] * len(kept[at + 1 : at + 1 + count])
-        at += 1 + count
-    if name == b"CONFIG" and upper[1:2] == [b"SET"]:
-        for at in range(2, len(args) - 1, 2):
-            if upper[at] in (b"REQUIREPASS", b"MASTERAUTH", b"TLS-KEY-FILE-PASS"):
-                kept[at + 1] = REDACTED
-    return kept
 
 
 def trimmed(args: Args) -> Args:

@@ -186,6 +186,9 @@ class CommandSpec:
     inside: Callable[[Args], list[Args]] | None = None
     """Returns the commands inside a transaction. Its reply includes replies of reads, which may differ between nodes
     (DBSIZE), so the state digest covers the reply of each write inside instead."""
+    shown_as: Callable[[Args], list[Args]] | None = None
+    """For a wrapper: returns what MONITOR and the slow log show in its place. That is one command, which may be a
+    wrapper again, or several between MULTI and EXEC."""
     take_apart: Callable[[Any, Args], Any] | None = None
     """For a wrapper: returns its commands, in a Context, as ``Several`` (commands/base/nested) and runs none. Next to a
     script they run one by one, because the log records the effect of each (dispatch/scripts/runs)."""

@@ -76,6 +76,7 @@ class Fields(TypedDict, total=False):
     positions: KeySpec
     """The field ``keys``. A public command needs it only if its syntax does not show the positions."""
     quick: bool
+    shown_as: Callable[[Args], list[Args]]
     begin: Callable[[Any, Args], Walk | None]
     needs_order: bool
     slot_keys: KeyFinder

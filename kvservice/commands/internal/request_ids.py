@@ -143,6 +143,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
     specs = _NAMES.specs(
         run, run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
+        shown_as=lambda args: [args[COMMAND_AT:]],
     )  # fmt: skip
     del specs[_NAMES.reading]  # Only writes have request ids.
     return [*specs.values()]

@@ -98,14 +98,18 @@ def run_scripted(context: Context, args: Args) -> Several:
     return Several(commands_in(args), replies, replies, writes)
 
 
-@command.internal(WATCH, -3, "write", level=2, counts_as=b"WATCH", positions=KeySpec(2, -1))
+def _as_watch(args: Args) -> list[Args]:
+    return [[b"WATCH", *args[2:]]]
+
+
+@command.internal(WATCH, -3, "write", level=2, counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch)
 def watch(context: Context, args: Args) -> Reply:
     """Watch keys of the database."""
     context.tables.of(WatchTable).watch(args[1], context.db, args[2:])
     return OK
 
 
-@command.internal(WATCH_MORE, -3, "write", level=3, counts_as=b"WATCH", positions=KeySpec(2, -1))
+@command.internal(WATCH_MORE, -3, "write", level=3, counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch)
 def watch_more(context: Context, args: Args) -> Reply:
     """Add keys to a watch. A dropped watch stays dropped, so its EXEC fails: its keys may have changed."""
     return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK

@@ -154,9 +154,19 @@ def compared_reads(args: Args) -> list[Args]:
     ]
 
 
+def _shown_as(args: Args) -> list[Args]:
+    """Return the comparisons and both branches, because MONITOR shows a command before it runs."""
+    at = _commands_at(args)
+    comparisons = [[b"REDAN.IF", args[each + 1], args[each], args[each + 2]] for each in range(COMPARISONS_AT, at, 3)]
+    commands, count = commands_in(args), int(args[at])
+    if count < len(commands):
+        commands.insert(count, [b"REDAN.ELSE"])
+    return [[b"MULTI"], *comparisons, *commands, [b"EXEC"]]
+
+
 @command.derived
 def _specs(table: CommandTable) -> Iterable[CommandSpec]:
-    fields = transaction_fields(table, commands_in, compared_keys)
+    fields = transaction_fields(table, commands_in, compared_keys) | {"shown_as": _shown_as}
     keys_of = fields.pop("slot_keys")
 
     def slot_keys(args: Args) -> Sequence[bytes]:

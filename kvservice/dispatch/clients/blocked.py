@@ -395,7 +395,7 @@ class BlockedClients:
             return
         if self._runner.meter.logs_all:
             # Not at once, so that it follows the command that has served it. The time spent blocked does not count.
-            self._timers.soon(partial(self._runner.stats.slowlog.note, client.args_as_sent, 0, client.session))
+            self._timers.soon(partial(self._runner.meter.log, client.args_as_sent, 0, client.session))
         client.pending.resolve(reply)
 
     def _wait_elsewhere(self, client: BlockedClient, refusal: Reply) -> None:

@@ -18,7 +18,7 @@ from typing import Final
 
 from kvservice.commands.generic.keys import selected_database
 from kvservice.errors import RequestError
-from kvservice.observability.slowlog import redacted
+from kvservice.observability.shown_commands import client_commands, redacted
 from kvservice.protocol.reply import QUEUED, ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
@@ -71,7 +71,7 @@ class Monitors:
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
         db, address = session.db, f"{'unix:' if session.is_unix else ''}{session.address}"
-        for each in [*queued, args]:
+        for each in [*queued, *client_commands(self._table, args)]:
             # Redis shows a command when it has run: SELECT in the database that it chose.
             if each[0].upper() == b"SELECT":
                 with suppress(RequestError):
@@ -79,7 +79,7 @@ class Monitors:
             elif each[0].upper() == b"RESET":
                 db = 0
             its_spec = self._table.find(each[0])
-            if its_spec is not None and not _is_hidden(its_spec, each):
+            if its_spec is None or not _is_hidden(its_spec, each):
                 self._show(f"[{db} {address}]", each)
 
     def note_of_script(self, db: int, spec: CommandSpec, args: Args) -> None:

@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.observability.slowlog import ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, redacted, trimmed
+from kvservice.observability.shown_commands import redacted
+from kvservice.observability.slowlog import ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, trimmed
 from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
 from tests.harness.server_plane import Caller, FakeNode

@@ -1,0 +1,79 @@
+"""How MONITOR and the slow log show a command: without its internal wrappers, and without secrets.
+
+Guarantees: the arguments of an internal command are shown only if it declares ``shown_as`` or ``checked_as``. The
+others administer the cluster, and may carry password hashes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from kvservice.protocol.table import Args, CommandTable
+from kvservice.settings.config import SETTINGS
+
+REDACTED: Final = b"(redacted)"
+OPTIONS_WITH_SECRETS: Final = {
+    b"HELLO": (1, {b"AUTH": 2, b"SETNAME": 1}),
+    b"MIGRATE": (6, {b"AUTH": 1, b"AUTH2": 2}),
+}
+"""Where a command's options may begin, and how many operands each has. An operand may look like an option."""
+SECRET_SETTINGS: Final = frozenset(
+    {name.upper().replace("_", "-").encode() for name, setting in SETTINGS.items() if setting.secret}
+    | {b"MASTERAUTH", b"PRIMARYAUTH", b"TLS-KEY-FILE-PASS", b"TLS-CLIENT-KEY-FILE-PASS"}
+)
+"""Redan's, and those of Redis and Valkey, because a CONFIG SET is logged even if it fails."""
+QUOTED_COMMAND_AT: Final = {b"ACL DRYRUN": 3, b"COMMAND GETKEYS": 2, b"COMMAND GETKEYSANDFLAGS": 2}
+"""The commands whose arguments are another command, and where that begins."""
+SECRET_FROM: Final = {b"ACL SETUSER": 2, b"SENTINEL SET": 4}
+"""The commands in which any argument from some position on may be a secret."""
+NAME_BYTES_MAX: Final = 32
+"""Longer than any name above, so that large values need not be copied to be compared."""
+
+
+def client_commands(table: CommandTable, args: Args) -> Iterator[Args]:
+    """Yield the commands of a client that a valid public or internal command stands for."""
+    spec = table.find_any(args[0])
+    if spec is not None and spec.shown_as is not None:
+        for command in spec.shown_as(args):
+            yield from client_commands(table, command)
+    elif spec is None or spec.checked_as is not None or not table.is_internal(args[0]):
+        yield args
+
+
+def as_one_command(table: CommandTable, args: Args) -> Args:
+    """Return a command for the slow log, where a transaction is one EXEC with the arguments of all its commands."""
+    commands = [*client_commands(table, args)] or [[args[0]]]
+    return commands[0] if len(commands) == 1 else [b"EXEC", *chain.from_iterable(map(redacted, commands[1:-1]))]
+
+
+def redacted(args: Args) -> Args:
+    """Return a command with its secrets replaced."""
+    kept = list(args)
+    for at in _secret_positions(kept):
+        kept[at] = REDACTED
+    return kept
+
+
+def _secret_positions(args: Args) -> Iterator[int]:
+    def word(at: int) -> bytes:
+        return bytes(args[at][:NAME_BYTES_MAX]).upper() if at < end else b""
+
+    start, end = 0, len(args)
+    while (name := b"%b %b" % (word(start), word(start + 1))) in QUOTED_COMMAND_AT:
+        start += QUOTED_COMMAND_AT[name]
+    if word(start) == b"AUTH":
+        yield from range(start + 1, end)
+    elif name in SECRET_FROM:
+        yield from range(start + SECRET_FROM[name], end)
+    elif name == b"CONFIG SET":
+        yield from (at for at in range(start + 3, end, 2) if word(at - 1).replace(b"_", b"-") in SECRET_SETTINGS)
+    elif word(start) in OPTIONS_WITH_SECRETS:
+        offset, options = OPTIONS_WITH_SECRETS[word(start)]
+        at = start + offset
+        while at < end:
+            after = at + 1 + options.get(word(at), 0)
+            if word(at) != b"SETNAME":
+                yield from range(at + 1, min(after, end))
+            at = after

@@ -1,0 +1,43 @@
+"""How MONITOR and the slow log show each internal command."""
+
+import pytest
+
+from kvservice.commands.internal import txn
+from kvservice.node.commands.registry import TABLE
+from kvservice.observability.shown_commands import as_one_command, client_commands
+
+# By the start of the name: the arguments of a wrapper, and what the slow log shows.
+WRAPPERS = {
+    "redan.once": (b"id DEL k", b"DEL k"),
+    "redan.exec": (b"watch 2 DEL k", b"EXEC DEL k"),
+    "redan.import.replay": (b"watch 2 DEL k", b"EXEC DEL k"),
+    "redan.txn": (b"0 1 2 DEL k", b"EXEC DEL k"),
+    "redan.watch": (b"watch k", b"WATCH k"),
+}
+# The commands of administration, and those that a node sends by itself or for a command that has been shown.
+HIDDEN = """
+    backup countinslot databases evicted expired give hear hexpired inspect keysinslot lease.passed library lock.leave
+    look needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
+    unwatched user users valuedigests wait watched
+"""
+
+
+def test_every_internal_command_is_unwrapped_or_shown_or_known_to_be_hidden():
+    for spec in TABLE.internal_specs:
+        name = spec.name.upper().encode()
+        args = [name, b"argument"]
+        if spec.shown_as is not None:
+            [(words, shown)] = [example for start, example in WRAPPERS.items() if spec.name.startswith(start)]
+            assert as_one_command(TABLE, [name, *words.split()]) == shown.split(), name
+        elif spec.checked_as is not None:
+            assert [*client_commands(TABLE, args)] == [args]
+        else:
+            assert any(f"{spec.name}.".startswith(f"redan.{word}.") for word in HIDDEN.split()), name
+            assert ([*client_commands(TABLE, args)], as_one_command(TABLE, args)) == ([], [name])
+
+
+@pytest.mark.parametrize("wrapper", [[], [b"REDAN.ONCE", b"id"]])
+def test_a_txn_is_shown_with_its_comparisons_and_both_branches(wrapper):
+    args = txn.composed([txn.Comparison(txn.EQUAL, b"k", b"v")], [], [[b"GET", b"a"]], [[b"GET", b"b"]])
+    shown = [b" ".join(command) for command in client_commands(TABLE, [*wrapper, *args])]
+    assert shown == [b"MULTI", b"REDAN.IF k = v", b"GET a", b"REDAN.ELSE", b"GET b", b"EXEC"]
