@@ -67,6 +67,9 @@ class CommandMeter:
         """Add a command to the slow log and the latency monitor, if it reached their thresholds."""
         if spec is ANSWERED:
             return
+        if spec.is_script and spec.take_apart is not None and spec.inside is None:
+            # The script or transaction inside this wrapper has been timed by itself.
+            return
         if isinstance(session, InternalSession) and session.logged_as is not None:
             # At a threshold of 0, the command is logged when it is answered (dispatch/clients/blocked).
             if not self.logs_all:

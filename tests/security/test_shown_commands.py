@@ -1,4 +1,4 @@
-"""What a real node shows of commands and their errors: in MONITOR, the slow log, its log, /metrics and gRPC statuses."""
+"""What a node shows of commands and errors in MONITOR, the slow log, its log, /metrics and gRPC statuses."""
 
 import re
 from contextlib import contextmanager

@@ -124,7 +124,15 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
         return [0, [*spec.blocking.fixed(context, command)]]
 
     return [
-        wrapping(LOOK, spec, look, -3, flags=spec.flags - {"blocking"}, find_keys=_keys_from(1, table))
+        wrapping(
+            LOOK,
+            spec,
+            look,
+            -3,
+            flags=spec.flags - {"blocking"},
+            find_keys=_keys_from(1, table),
+            shown_as=lambda args: [args[1:]],
+        )
         for spec in table.specs
         if spec.blocking is not None and spec.blocking.fixed is not None
     ]
@@ -161,7 +169,7 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
     return [
         wrapping(
             PREFIX, spec, run, -(COMMAND_AT + 2), flags=spec.flags - {"blocking", "readonly"} | {"write"},
-            find_keys=_keys_from(COMMAND_AT, table),
+            find_keys=_keys_from(COMMAND_AT, table), shown_as=lambda args: [args[COMMAND_AT:]],
             # A command that has run as a read first is counted already.
             counts_as=spec if spec.blocking.fixed is None else None,
         )

@@ -12,13 +12,15 @@ WRAPPERS = {
     "redan.exec": (b"watch 2 DEL k", b"EXEC DEL k"),
     "redan.import.replay": (b"watch 2 DEL k", b"EXEC DEL k"),
     "redan.txn": (b"0 1 2 DEL k", b"EXEC DEL k"),
+    "redan.wait": (b"wait 0 BLPOP k 0", b"BLPOP k 0"),
+    "redan.look": (b"XREAD STREAMS k $", b"XREAD STREAMS k $"),
     "redan.watch": (b"watch k", b"WATCH k"),
 }
 # The commands of administration, and those that a node sends by itself or for a command that has been shown.
 HIDDEN = """
     backup countinslot databases evicted expired give hear hexpired inspect keysinslot lease.passed library lock.leave
-    look needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
-    unwatched user users valuedigests wait watched
+    needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
+    unwatched user users valuedigests watched
 """
 
 
