@@ -7,6 +7,7 @@ It has only the extensions that `openssl req -x509` and `openssl x509 -req` add,
 
 from __future__ import annotations
 
+import ssl
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -17,6 +18,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replication.peer_pems import PeerTls
+
+REDIS_TLS = {"ssl": True, "ssl_exclude_verify_flags": [ssl.VERIFY_X509_STRICT]}
+"""Options for redis-py, which from Python 3.13 on would reject these CAs because they have no key usage."""
 
 
 def authority(directory: Path, name: str, *, signer: Path | None = None, key=None, extension=None) -> Path:

@@ -13,7 +13,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
-from tests.harness.certificates import authority, certificate
+from tests.harness.certificates import REDIS_TLS, authority, certificate
 from tests.harness.process import TIMEOUT_S
 
 PORTS = ("resp", "grpc", "admin")
@@ -51,7 +51,7 @@ def context_of(trusted, shown=None):
 
 def redis_client(address, trusted=None, shown=None, **options):
     if trusted is not None:
-        options |= {"ssl": True, "ssl_ca_certs": str(trusted)}
+        options |= {**REDIS_TLS, "ssl_ca_certs": str(trusted)}
     if shown is not None:
         options |= {"ssl_certfile": str(shown.certificate), "ssl_keyfile": str(shown.key)}
     return redis.Redis(*address, retry=Retry(NoBackoff(), 0), **{"socket_timeout": TIMEOUT_S, **options})

@@ -82,7 +82,7 @@ def test_grpc_listens_with_tls_on_several_addresses(tmp_path, files, front):
     with NodeProcess(tmp_path, *tls_options(files.node, "no"), *several) as node:
         _, port = node.addresses["grpc_tls"]
         for host in ("127.0.0.1", "127.0.0.2"):
-            context = ssl.create_default_context(cafile=files.ours)
+            context = context_of(files.ours)
             with socket.create_connection((host, port), TIMEOUT_S) as plain:
                 context.wrap_socket(plain, server_hostname="127.0.0.1").close()
 

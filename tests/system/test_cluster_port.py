@@ -1,7 +1,6 @@
 """The cluster port of real shards: redirections on every path, with TLS, with and without the compiled front."""
 
 import socket
-import ssl
 import subprocess
 from contextlib import closing
 
@@ -13,6 +12,7 @@ from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
 from tests.harness.tls_nodes import Certificates, tls_options
+from tests.security.doors import context_of
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +74,7 @@ def test_a_key_of_another_shard_is_redirected(cluster, here, there):
 
 
 def test_a_client_with_tls_is_redirected_to_a_port_with_tls(cluster, certificates):
-    context = ssl.create_default_context(cafile=certificates.good.authority)
+    context = context_of(certificates.good.authority)
     key = cluster.key_on(1)
     connected = socket.create_connection(cluster[0]["n1"].addresses["cluster_tls"])
     with closing(Client(context.wrap_socket(connected, server_hostname="127.0.0.1"))) as client:

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
-from tests.harness.certificates import authority, certificate
+from tests.harness.certificates import REDIS_TLS, authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.tls_nodes import tls_options
@@ -40,7 +40,7 @@ def ports_of(cluster, plane):
 @pytest.mark.parametrize("plane", ["resp", "resp_tls"])
 def test_a_redis_client_is_told_the_ports_of_its_own_kind(cluster, plane):
     host, port = cluster.followers()[0].addresses[plane]
-    tls = {"ssl": True, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "resp_tls" else {}
+    tls = {**REDIS_TLS, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "resp_tls" else {}
     with redis.Redis(host, port, protocol=3, **tls) as client:
         [slots], [shard], nodes = (client.execute_command("CLUSTER", name) for name in ("SLOTS", "SHARDS", "NODES"))
     assert {member[1] for member in slots[2:]} == set(ports_of(cluster, plane))
@@ -90,7 +90,7 @@ def test_config_set_makes_a_node_use_and_watch_other_certificate_files(tmp_path)
     def is_served_with(pems):
         host, port = node.addresses["resp_tls"]
         files = {"ssl_ca_certs": pems.authority, "ssl_certfile": pems.certificate, "ssl_keyfile": pems.key}
-        with suppress(redis.ConnectionError), redis.Redis(host, port, ssl=True, retry=None, **files) as secure:
+        with suppress(redis.ConnectionError), redis.Redis(host, port, retry=None, **REDIS_TLS, **files) as secure:
             return secure.ping()
         return False
 

@@ -5,6 +5,7 @@ Usage: redis_py.py HOST:PORT SECONDS NAME.
 
 import sys
 from os import getenv
+from ssl import VERIFY_X509_STRICT
 
 import redis
 from redis.backoff import NoBackoff
@@ -18,6 +19,7 @@ client = redis.Redis(
     username=getenv("REDAN_USER"),
     password=getenv("REDAN_PASSWORD"),
     ssl=bool(getenv("REDAN_CACERT")),
+    ssl_exclude_verify_flags=[VERIFY_X509_STRICT],  # the CA of the tests has no key usage
     ssl_ca_certs=getenv("REDAN_CACERT"),
     ssl_certfile=getenv("REDAN_CERT"),
     ssl_keyfile=getenv("REDAN_KEY"),
