@@ -3,7 +3,7 @@
 Usage: python -m bench.pairs [--rounds N] [--nodes N] [--keys N] [--load "KIND CLIENTS PIPELINE AMOUNT"]… TREE TREE….
 A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set, get or script (AMOUNT requests
 by redis-benchmark), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that
-waits for each reply is ``--load "set 1 1 500"``.
+waits for each reply is ``--load "set 1 1 500"``. The kind redan-password is redan with `requirepass` on the leader.
 
 What a host does to a machine of its own lasts for minutes and changes rates by a quarter, so medians of runs that
 follow each other differ by 5 to 10 % where nothing has changed. Here a round takes seconds, every tree has its turn in
@@ -22,6 +22,8 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Final, NamedTuple, cast
@@ -30,6 +32,7 @@ try:
     from bench.lib.clusters import RedanCluster
     from bench.lib.go_load import Target, build, run_grpc_load
     from bench.lib.load import Command, read_output, run_load
+    from bench.lib.resp_client import RespClient
     from bench.lib.servers import allow_many_connections, cpu_seconds
 except ModuleNotFoundError as error:
     if error.name != "bench.lib":
@@ -38,6 +41,7 @@ except ModuleNotFoundError as error:
     from bench.clusters import RedanCluster
     from bench.go_load import Target, build, run_grpc_load
     from bench.load import Command, read_output, run_load
+    from bench.resp_client import RespClient
     from bench.servers import allow_many_connections, cpu_seconds
 
 LOADS: Final = (
@@ -139,9 +143,27 @@ def run_one(cluster: RedanCluster, leader: int, program: Path, load: str, keys: 
         line += ["-r", str(keys), "EVAL", SCRIPT, "2", "key:__rand_int__", "hash:__rand_int__"]
         ran = subprocess.run(line, capture_output=True, text=True, check=True)
         return read_output(ran.stdout, ran.stderr).rate, int(amount)
+    if kind == "redan-password":
+        with password_on(cluster.resp_ports[leader]):
+            return run_one(cluster, leader, program, f"redan {clients} {pipeline} {amount}", keys)
     endpoint = [cluster.endpoints[leader]]
     written = run_grpc_load(program, cast(Target, kind), endpoint, clients=int(clients), seconds=float(amount))
     return written.rate, written.writes
+
+
+@contextmanager
+def password_on(resp_port: int) -> Iterator[None]:
+    """Make a node require a password, and the Go client send it."""
+    with RespClient(resp_port) as client:
+        if (reply := client.call(b"CONFIG", b"SET", b"requirepass", b"benchmark")) != b"OK":
+            raise RuntimeError(f"the password was not set: {reply!r}")
+        # Through the environment, because `run_grpc_load` is that of the measured checkout.
+        os.environ["GRPC_LOAD_PASSWORD"] = "benchmark"
+        try:
+            yield
+        finally:
+            del os.environ["GRPC_LOAD_PASSWORD"]
+            client.call(b"CONFIG", b"SET", b"requirepass", b"")
 
 
 def say(numbers: list[float]) -> None:

@@ -6,6 +6,8 @@
 // What is answered counts from when every client has had an answer, for -seconds: neither connecting nor the first
 // round counts, and what was on its way at the beginning stands for what still is at the end.
 //
+// If GRPC_LOAD_PASSWORD is set, every call of a load sends it as a bearer token.
+//
 // With -trace it measures availability instead: every -every milliseconds each endpoint gets one more write, whether or
 // not earlier ones were answered, and each write that is acknowledged is printed as "sent answered endpoint", in ns of
 // the wall clock, so that a program that kills nodes meanwhile can tell how long nobody took a write.
@@ -31,6 +33,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 
 	redan "github.com/redan-kv/redan/clients/go"
 	"github.com/redan-kv/redan/clients/go/kvv1"
@@ -220,6 +223,9 @@ func percentile(ordered []float64, share float64) float64 {
 func load(s *settings) result {
 	ctx, cancel := context.WithTimeout(context.Background(), startMax+time.Duration(s.seconds*float64(time.Second)))
 	defer cancel()
+	if password := os.Getenv("GRPC_LOAD_PASSWORD"); password != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+password)
+	}
 	out := make(chan []float64, s.clients)
 	counts := make(chan result, s.clients)
 	started := time.Now()
