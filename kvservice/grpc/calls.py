@@ -11,7 +11,7 @@ Both grpc.aio and the compiled front (grpc/front_server) run these handlers. Ser
 deadline passes.
 
 Guarantees: a call ends with a response or with a status that has details, and releases everything it reserved.
-Leaves to the caller: limiting the calls of services that do not use these wrappers.
+Leaves to the caller: health, reflection, and calls whose headers have no valid credentials (grpc/unauthenticated).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvservice.grpc.callers import address_of, authorization_of, await_new_passw
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
-from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.grpc.unsent import SHORT_BYTES_MAX, UnsentAnswers
 from kvservice.node.acl.users import Rights
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.protocol.reply import Pending
@@ -182,12 +182,17 @@ def counted(gate: Gate, stats: MethodStats) -> Any:
         stats.by_code[outcome.code] = stats.by_code.get(outcome.code, 0) + 1
 
 
-async def end_with(context: CallContext, error: RedanError) -> None:
-    """End a call with an error; does not return."""
+async def delay_refusal(context: CallContext, error: RedanError) -> None:
+    """Wait before refusing a client that has sent several wrong passwords."""
     if isinstance(error, WrongPassword) and error.delay_seconds:
         # Shorten the wrong-password delay so that the client gets the real error before its deadline.
         seconds_left: float | None = context.time_remaining()
         await sleep(error.delay_seconds if seconds_left is None else min(error.delay_seconds, seconds_left / 2))
+
+
+async def end_with(context: CallContext, error: RedanError) -> None:
+    """End a call with an error; does not return."""
+    await delay_refusal(context, error)
     try:
         await context.abort_with_status(rpc_status.to_status(status_of(error)))
     except grpc.aio.InternalError:
@@ -261,9 +266,14 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
     decode, stats = decoder(method), gate.stats_of(method)
 
     async def handle(raw: bytes, context: CallContext) -> None:
+        taken = 0
         with counted(gate, stats) as outcome:
             try:
                 await gate.admit(context)
+                # A short request is not counted, or an idle Watch would keep out a request that needs the whole limit.
+                if len(raw) > SHORT_BYTES_MAX:
+                    gate.take(len(raw))
+                    taken = len(raw)
                 async with aclosing(call(decode(raw), context)) as responses:
                     async for response in responses:
                         await gate.unsent.write(context, response.SerializeToString())
@@ -271,6 +281,8 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
+            finally:
+                gate.give_back(taken)
         await end_with(context, error)
 
     return grpc.unary_stream_rpc_method_handler(handle)
