@@ -110,7 +110,7 @@ LIMITS: Final = """\
 `value_bytes_max`. A node runs up to `maxclients` calls at a time, whose requests can total `query_buffer_bytes_max`.
 Each limit has its own error reason. The reply of a script can be nested 49 arrays or 32 maps deep, because protobuf
 libraries decode no more; a deeper one fails with `REPLY_TOO_LARGE`. A connection carries 1,000 calls at a time, and can
-cancel 10,000 a second.
+cancel 10,000 a second. The deadline of a call runs from its headers.
 
 **Shutdown**: a stopping node sends GOAWAY in two steps, so a call that is already on its way gets a status.
 
@@ -125,6 +125,37 @@ the addresses of all nodes sends its calls to the leader; grpc-js ignores it:
 ```
 {"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": "leader"}}
 ```
+
+## Callers without credentials
+
+A node checks credentials when the headers of a call arrive, and refuses the call without waiting for its request.
+Health and reflection need no credentials, and ignore any. These calls have limits of their own:
+
+| what | limit | beyond it |
+|---|---|---|
+| a message of health or reflection, also decompressed | 4 KiB; 32 KiB unanswered in a call | `MESSAGE_TOO_LONG` |
+| health Watches | `maxclients`, with no deadline | the oldest ends with `OVERLOADED` |
+| other calls, until their replies are sent | 256 | the oldest ends with `OVERLOADED` |
+| the duration of those other calls | 20 s | `DEADLINE_PASSED` |
+| connections that have never sent valid credentials | `maxclients`, at least 256 | the oldest is closed |
+| the time of such a connection without a call | 60 s | it is closed |
+
+Such connections get at most half of all gRPC connections, which is 5,000 unless the open-file limit is low. A
+connection that has four calls in a full quota displaces no other: its new call is refused. Once a connection has sent
+valid credentials, or if it needs none, its health and reflection calls have another quota of `maxclients`, and no
+deadline. That includes all callers on a connection that a proxy shares.
+
+A follower may get a new password some milliseconds late. A request above 4 KiB that uses the password in that time
+fails with `OVERLOADED`, and can be retried.
+
+grpc.aio (see `grpc_server` in `INFO server`) applies the quotas of calls and their deadline, but has these gaps. Do not
+expose it to an untrusted network.
+
+- It receives and decompresses a message of health or reflection, up to `grpc_max_message_bytes`, before the node can
+  refuse it. For any open call, it buffers as much input as its flow control allows.
+- It cannot tell connections apart or close one. Idle connections without credentials can use up all connections, and
+  the health Watch of a real client can be displaced.
+- It keeps a call whose reply is unread until the client disconnects. Enough such calls keep other calls out.
 
 ## Errors
 

@@ -10,17 +10,23 @@ States of a connection::
     handshake ── client SETTINGS ──► serving ── GOAWAY, protocol error ──► lingering ── client closes ──► closed
         └───────────── no input for HANDSHAKE_TICKS, or an unanswered keepalive ping ───────────────────────▲
 
+Credentials are checked at the headers. A call without valid ones, and any call of a public method, is *limited*: it is
+handed over at once, as a request stream of short messages, and counts towards no limit of the other calls
+(grpc/unauthenticated has its quota). A connection is unauthenticated until one of its calls has valid credentials.
+Until then it is closed if it is idle or does not read, and may be dropped for a new one.
+
 Guarantees: once per poll, ``on_calls`` receives all calls whose request is complete and all newly opened request
 streams. Responses given during that callback are sent with one system call per connection. A client is read one slice
 at a time. Memory is bounded for headers, for the size and number of requests not yet handed over, and for responses
 that a client does not read; a response stream that has started is bounded by ``write`` instead. Unsent response bytes
 are reported to ``hold``. Calls with unsent responses are reset when their connection is evicted, or when it is over its
 limit and reads nothing for a whole tick.
-Leaves to the caller: running the calls, deadlines, calling ``tick`` every few seconds, and calling ``flush`` after
-responding outside a poll. Callbacks made during a poll must not raise.
+Leaves to the caller: running the calls and their deadlines, calling ``tick`` every few seconds, and calling ``flush``
+after responding outside a poll. Callbacks made during a poll must not raise.
 Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
 """
 
+from time import monotonic
 from zlib import MAX_WBITS, decompressobj
 from zlib import error as ZlibError
 
@@ -32,7 +38,7 @@ from libc.string cimport memcmp, memcpy, memmove
 
 from kvservice.grpc.nghttp2 cimport *
 
-from kvservice.grpc.front_context import refused
+from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused, seconds_of
 
 cdef extern from "<sys/epoll.h>" nogil:
     ctypedef union epoll_data_t:
@@ -79,6 +85,14 @@ cdef enum:
     QUEUED_BYTES = 64 * 1024
     # gRPC's message prefix: a compression flag and a four-byte length.
     PREFIX_BYTES = 5
+    # Unread requests of a limited call: a few hundred of reflection. Each also counts the size of its object.
+    LIMITED_BYTES_MAX = 32 * 1024
+    MESSAGE_OVERHEAD_BYTES = 48
+    # What an unauthenticated connection may hold outside the quota of calls: buffered output, frames that wait behind
+    # it, and streams that no servicer runs.
+    UNAUTHENTICATED_OUTPUT_BYTES = 4096
+    UNAUTHENTICATED_FRAMES_MAX = 128
+    UNAUTHENTICATED_STREAMS_MAX = 16
 
 TICK_SECONDS = 5.0
 """How often the caller must call ``tick``."""
@@ -88,6 +102,8 @@ KEEPALIVE_TICKS = 12
 """Idle time after which a client is sent a keepalive ping: 60 s."""
 ANSWER_TICKS = 4
 """Time for the client to answer that ping: 20 s."""
+UNAUTHENTICATED_TICKS = 12
+"""How long an unauthenticated connection stays without a call: 60 s, more than the usual interval of health checks."""
 LINGER_TICKS = 2
 """How long a closing connection lingers, so that the client can read the last frames."""
 
@@ -118,6 +134,12 @@ cdef class Connection:
     cdef bytes _known_by
     """The token passed to ``Call.cache_credentials``, and the `authorization` header that was accepted."""
     cdef bint _last_is_stream
+    cdef bint _last_is_public
+    cdef bytes _accepted
+    cdef long long _accepted_version
+    """The last `authorization` header that ``accepts`` found valid, and the front's ``_credentials_version`` then."""
+    cdef bint _is_authenticated
+    cdef long long _last_call_tick
     cdef char* _out
     cdef size_t _size
     cdef size_t _room
@@ -158,8 +180,52 @@ cdef class Connection:
         self._touch()
         self._front.flush_soon()
 
+    cdef bint _accepts(self, bytes authorization) except -1:
+        """Return whether credentials are valid. Hot path."""
+        if authorization is self._accepted and self._accepted_version == self._front._credentials_version:
+            return True
+        try:
+            if not self._front.accepts(authorization, self.peer):
+                return False
+        except Exception:
+            # It cannot pass through libnghttp2. The call's servicer repeats the check, and reports it.
+            return False
+        self._accepted, self._accepted_version = authorization, self._front._credentials_version
+        return True
+
+    cdef int _authenticate(self) except -1:
+        if not self._is_authenticated:
+            self._is_authenticated = True
+            self._front._unauthenticated.pop(self, None)
+        return 0
+
+    cdef Py_ssize_t _running_calls(self) except -1:
+        """Count the streams that are gRPC calls, have all their headers, and have no status yet."""
+        cdef Call call
+        cdef Py_ssize_t count = 0
+        for call in self._calls:
+            count += call._is_known and not (call._is_other_http or call._is_finished or call._is_closed)
+        return count
+
+    cdef bint _holds_too_much(self) except -1:
+        """Return whether an unauthenticated connection is over its limits, when no more can be sent to it."""
+        return (
+            nghttp2_session_get_outbound_queue_size(self._session) > UNAUTHENTICATED_FRAMES_MAX
+            or len(self._calls) - self._running_calls() > UNAUTHENTICATED_STREAMS_MAX
+        )
+
+    cdef int _terminate(self) except -1:
+        """Send GOAWAY if the socket takes it, so that the client retries a call that is on its way, and linger."""
+        if self._session != NULL:
+            nghttp2_session_terminate_session(self._session, NGHTTP2_NO_ERROR)
+            self._flush()
+        if self._session != NULL:
+            self._linger()
+        return 0
+
     cdef int _count(self) except -1:
-        if self._counted_bytes != self._unsent_bytes:
+        # Responses to unauthenticated clients must not get other clients evicted.
+        if self._is_authenticated and self._counted_bytes != self._unsent_bytes:
             self._counted_bytes = self._unsent_bytes
             self._front.hold(self, self._unsent_bytes)
         return 0
@@ -186,8 +252,12 @@ cdef class Connection:
         if redan_h2_receive(self._session, <const uint8_t*>_received, size) < 0:
             self._linger()
             return size
+        if not self._is_authenticated and nghttp2_session_get_outbound_queue_size(self._session) > 2 * STREAMS_MAX:
+            # The client provokes frames faster than they are sent.
+            self._close()
+            return size
         # A read that completed no call is probably part of a long message, which is cheap to take in larger pieces.
-        self._slice = READ_BYTES if <size_t>len(self._front._ready) == ready else SLICE_BYTES
+        self._slice = READ_BYTES if self._is_authenticated and <size_t>len(self._front._ready) == ready else SLICE_BYTES
         self._touch()
         return size
 
@@ -196,10 +266,11 @@ cdef class Connection:
         cdef const uint8_t* part = NULL
         cdef char* out
         cdef ssize_t size
+        cdef size_t size_max = READ_BYTES if self._is_authenticated else UNAUTHENTICATED_OUTPUT_BYTES
         self._is_touched = False
         if self._session == NULL:
             return 0
-        while self._size < READ_BYTES:
+        while self._size < size_max:
             size = redan_h2_send(self._session, &part)
             if size < 0:
                 return self._close()
@@ -226,6 +297,8 @@ cdef class Connection:
         if not self._size and not wants_write and not nghttp2_session_want_read(self._session):
             # nghttp2 is done with the session, as after a GOAWAY, and everything has been sent.
             return self._linger()
+        if not self._is_authenticated and (self._size or not wants_write) and self._holds_too_much():
+            return self._close()
         self._update_epoll(self._size > 0 or wants_write)
         return 0
 
@@ -274,6 +347,7 @@ cdef class Connection:
             close_socket(self._socket)
             self._descriptor = -1
             self._front._connections.discard(self)
+            self._front._unauthenticated.pop(self, None)
             if not self._front._connections and self._front.on_empty is not None:
                 self._front._callbacks_due.append(self._front.on_empty)
         return 0
@@ -288,12 +362,16 @@ cdef class Connection:
             self.evict()
             is_backed_up = False
         self._was_backed_up, self._sent_at_tick = is_backed_up, self._sent_bytes
+        if not self._is_authenticated and self._running_calls():
+            self._last_call_tick = self._front._tick
         if self._session == NULL:
             if silent >= LINGER_TICKS:
                 self._close()
         elif silent >= (KEEPALIVE_TICKS + ANSWER_TICKS if self._has_sent_settings else HANDSHAKE_TICKS):
             # The client never sent its SETTINGS, or did not answer the keepalive ping.
             self._close()
+        elif not self._is_authenticated and self._front._tick - self._last_call_tick >= UNAUTHENTICATED_TICKS:
+            self._terminate()
         elif silent == KEEPALIVE_TICKS:
             nghttp2_submit_ping(self._session, NGHTTP2_FLAG_NONE, NULL)
             self._touch()
@@ -312,6 +390,13 @@ cdef class Front:
     cdef object _on_calls
     cdef object _find
     cdef set _connections
+    cdef dict _unauthenticated
+    """The unauthenticated connections, the oldest first."""
+    cdef long long _credentials_version
+    cdef list _with_timeouts
+    """The unary calls with a grpc-timeout whose headers arrived in this poll."""
+    cdef set _incomplete
+    """Those of earlier polls whose request is still incomplete."""
     cdef list _ready
     cdef list _with_messages
     cdef list _aborted
@@ -341,19 +426,25 @@ cdef class Front:
     """Called with the address and unsent bytes of a client whose calls are reset because it does not read."""
     cdef public object flush_soon
     """Schedules a ``flush``."""
+    cdef public object expire_soon
+    """Schedules ``expire_requests``."""
+    cdef public object accepts
+    """Called with an `authorization` header or None, and a peer; returns whether the credentials are valid."""
 
     def __cinit__(self, on_calls, find):
-        # find(path) returns the method of a path, an object with `is_stream`; None if there is none.
+        # find(path) returns the method of a path, an object with `is_stream` and `is_public`; None if there is none.
         self._on_calls = on_calls
         self._find = find
         self._connections = set()
+        self._unauthenticated, self._with_timeouts, self._incomplete = {}, [], set()
+        self._credentials_version = 1
         self._ready, self._with_messages, self._aborted, self._touched, self._callbacks_due = [], [], [], [], []
         self.message_bytes_max = 4 * 1024 * 1024
         self.request_bytes_max = 1024 * 1024 * 1024
         self.requests_max = 10_000
         self.unsent_bytes_max = 256 * 1024 * 1024
         self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
-        self.hold = self.on_stalled = self.flush_soon = lambda *_arguments: None
+        self.hold = self.on_stalled = self.flush_soon = self.expire_soon = self.accepts = lambda *_arguments: None
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         if self._epoll < 0:
             raise OSError(errno, "cannot set up polling for gRPC connections")
@@ -376,6 +467,23 @@ cdef class Front:
         """Total size of the requests that no servicer has taken yet."""
         return self._held_bytes
 
+    @property
+    def unauthenticated_connections(self) -> int:
+        """The number of open connections that have not authenticated."""
+        return len(self._unauthenticated)
+
+    def drop_unauthenticated(self) -> None:
+        """Close the oldest unauthenticated connection, if there is one. Must not be called during a poll."""
+        cdef Connection connection = next(iter(self._unauthenticated), None)
+        if connection is not None:
+            connection._terminate()
+            connection._close()
+            self.flush_soon()
+
+    def forget_credentials(self) -> None:
+        """Check the next call of every connection again."""
+        self._credentials_version += 1
+
     def add(self, connected, peer: str) -> None:
         """Take over a connected non-blocking socket. Its TLS handshake, if any, must be complete."""
         cdef Connection connection = Connection.__new__(Connection)
@@ -392,6 +500,9 @@ cdef class Front:
             connected.close()
             return
         self._connections.add(connection)
+        connection._is_authenticated, connection._last_call_tick = connection._accepts(None), self._tick
+        if not connection._is_authenticated:
+            self._unauthenticated[connection] = None
         settings[0].settings_id, settings[0].value = NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, STREAMS_MAX
         settings[1].settings_id, settings[1].value = NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, WINDOW_BYTES
         settings[2].settings_id, settings[2].value = NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX
@@ -421,12 +532,41 @@ cdef class Front:
             # A call that was cancelled or refused within this poll has no `on_closed` yet that could stop its servicer.
             calls = [call for call in self._ready if not (call._is_closed or call._is_finished)]
             self._ready = []
+            for call in calls:
+                # Not at the headers: calls that are cancelled at once could then try passwords without being logged.
+                if not call.is_limited:
+                    call._connection._authenticate()
             self._on_calls(calls)
         if self._with_messages:
             # After `on_calls`, which is where a new request stream gets its `on_message` callback.
             calls, self._with_messages = self._with_messages, []
             for call in calls:
                 call._deliver_messages()
+        if self._with_timeouts:
+            self._start_deadlines()
+        self.flush()
+
+    cdef int _start_deadlines(self) except -1:
+        """Note the deadlines of the few calls whose request did not arrive in the same poll as their headers."""
+        cdef Call call
+        calls, self._with_timeouts = self._with_timeouts, []
+        for call in calls:
+            if call._is_waiting and (seconds := seconds_of(call.timeout)) is not None:
+                call._deadline_s = monotonic() + seconds
+                self._incomplete.add(call)
+                self.expire_soon()
+        return 0
+
+    def expire_requests(self) -> None:
+        """End the calls whose deadline has passed while their request is incomplete."""
+        cdef Call call
+        cdef double now_s = monotonic()
+        code, text, trailers = REQUEST_TOO_LATE
+        for call in [*self._incomplete]:
+            if call._deadline_s <= now_s:
+                call._end_with(code, text, trailers)
+        if self._incomplete:
+            self.expire_soon()
         self.flush()
 
     def flush(self) -> None:

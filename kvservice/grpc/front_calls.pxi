@@ -17,6 +17,8 @@ cdef enum:
     TRAILERS_MAX = 16
     # A longer message is queued uncopied after its prefix: a thousand change-feed clients may share the same one.
     COPIED_BYTES_MAX = 4096
+    # More than any valid grpc-timeout or supported grpc-encoding has.
+    SHORT_HEADER_BYTES = 16
 
 
 cdef inline nghttp2_nv _field(bytes name, bytes value) noexcept:
@@ -51,6 +53,13 @@ cdef bytes _prefix_of(Py_ssize_t size):
     return bytes((0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255))
 
 
+cdef bytes _timeout_of(double seconds):
+    """Return a grpc-timeout, which has at most eight digits."""
+    if seconds < 99_999:
+        return b"%dm" % max(0, round(seconds * 1000))
+    return b"%dS" % min(99_999_999, round(seconds))
+
+
 cdef class Call:
     """One gRPC call, which is one HTTP/2 stream."""
 
@@ -59,11 +68,15 @@ cdef class Call:
     cdef readonly object method
     """The result of ``find`` for the call's path."""
     cdef readonly bytes timeout
-    """The client's grpc-timeout, such as `5000m`, or None."""
+    """The client's grpc-timeout, such as `5000m`, less the time that its request took to arrive; or None."""
+    cdef double _deadline_s
+    """When that timeout ends, while the call is in ``Front._incomplete``; otherwise 0."""
+    cdef readonly bint is_limited
+    """Whether the call has the limits of a caller without credentials."""
     cdef readonly bytes authorization
     """The `authorization` header, or None. Consecutive equal headers on a connection share one object."""
     cdef readonly list metadata
-    """(name, value) of the client's other headers, or None."""
+    """(name, value) of the client's other headers, or None. A limited call keeps none."""
     cdef readonly bytes request
     """The request message, unless the call has a request stream."""
     cdef public object on_message
@@ -88,13 +101,16 @@ cdef class Call:
     cdef list _messages
     """Messages of a request stream that have not been passed to ``on_message`` yet."""
     cdef Py_ssize_t _held
-    """This call's share of the front's ``held_bytes``."""
+    """Request bytes in memory. They are part of the front's ``held_bytes`` unless the call is limited."""
     cdef Py_ssize_t _unread
     """Number of received messages that the servicer has not accepted yet."""
     cdef size_t _owed
     """Flow-control credit to return to the client once it has accepted them."""
     cdef bint _is_known
     cdef bint _is_stream
+    cdef bint _is_public
+    cdef bint _is_discarding
+    """Whether input is dropped, because it exceeded the limits while the servicer checks the credentials."""
     cdef bint _is_waiting
     cdef bint _has_new_messages
     cdef bint _is_other_http
@@ -136,6 +152,19 @@ cdef class Call:
         """Whether the call has finished or its stream has closed."""
         return self._is_closed or self._is_finished
 
+    @property
+    def has_authenticated_connection(self) -> bool:
+        """Whether any call of the connection has had valid credentials."""
+        return self._connection._is_authenticated
+
+    def lift_limits(self) -> bool:
+        """Treat the call as authenticated from now on; return False if part of its request was discarded."""
+        self._connection._authenticate()
+        if self.is_limited:
+            self.is_limited = False
+            self._connection._front._held_bytes += self._held
+        return not self._is_discarding
+
     # -- receiving
 
     cdef int _open(self) except -1:
@@ -144,6 +173,7 @@ cdef class Call:
         self._is_known = True
         if self._is_other_http:
             # Not gRPC: it gets HTTP status 415 when its request has ended.
+            self.metadata = self.authorization = None
             return 0
         if self._header_bytes > HEADER_BYTES_MAX:
             return self._refuse(MESSAGE_TOO_LONG, b"the headers are longer than %d bytes" % HEADER_BYTES_MAX)
@@ -153,7 +183,13 @@ cdef class Call:
             # The client is not reading its responses, so do no more work for it.
             code, text, trailers = front.unread
             return self._end_with(code, text, trailers)
-        if self._is_stream:
+        if self._is_public or not self._connection._accepts(self.authorization):
+            self.is_limited = True
+            self.metadata = None
+            if self._is_public:
+                self.authorization = None
+                self._connection._last_call_tick = front._tick
+        if self._is_stream or self.is_limited:
             # A streaming servicer starts now; a unary one starts when the request is complete.
             self._messages = []
             front._ready.append(self)
@@ -162,12 +198,14 @@ cdef class Call:
         else:
             self._is_waiting = True
             front._waiting += 1
+            if self.timeout is not None:
+                front._with_timeouts.append(self)
         return 0
 
     cdef int _receive(self, const uint8_t* text, size_t size) except -1:
         """Reassemble length-prefixed messages from a chunk of a DATA frame."""
         cdef size_t part
-        while size and not self._is_finished and not self._is_other_http:
+        while size and not (self._is_finished or self._is_other_http or self._is_discarding):
             if self._prefix_size < PREFIX_BYTES:
                 part = min(size, <size_t>(PREFIX_BYTES - self._prefix_size))
                 memcpy(self._prefix + self._prefix_size, text, part)
@@ -180,9 +218,12 @@ cdef class Call:
                 if self._hold(part):
                     self._have += part
                     self._parts.append(PyBytes_FromStringAndSize(<const char*>text, part))
+                    if self.is_limited and len(self._parts) > 1:
+                        # Tiny pieces would take many times their size.
+                        self._parts = [b"".join(self._parts)]
             text += part
             size -= part
-            if self._have == self._need and not self._is_finished:
+            if self._have == self._need and not (self._is_finished or self._is_discarding):
                 self._end_message()
         return 0
 
@@ -191,7 +232,7 @@ cdef class Call:
         self._need = <Py_ssize_t>at[1] << 24 | at[2] << 16 | at[3] << 8 | at[4]
         self._have = 0
         self._parts = []
-        if self._need > self._connection._front.message_bytes_max:
+        if self._need > self._message_bytes_max():
             return self._refuse_long()
         if at[0] > 1 or (at[0] and self._encoding is None):
             return self._refuse(MALFORMED_STREAM, b"a message is compressed, and no header says how")
@@ -199,6 +240,23 @@ cdef class Call:
             # The specification requires listing the supported encodings.
             accepted = [(b"grpc-accept-encoding", b"identity,deflate,gzip")]
             return self._refuse(UNKNOWN_COMPRESSION, b"this compression is not known", accepted)
+        if self.is_limited:
+            self._hold(MESSAGE_OVERHEAD_BYTES)
+        return 0
+
+    cdef Py_ssize_t _message_bytes_max(self) except -1:
+        cdef Py_ssize_t size = self._connection._front.message_bytes_max
+        if self.is_limited:
+            return min(size, UNAUTHENTICATED_MESSAGE_BYTES_MAX)
+        return size
+
+    cdef int _exceed_limits(self, bytes text) except -1:
+        """Take no more input for a limited call."""
+        if self._is_public:
+            return self._refuse(MESSAGE_TOO_LONG, text)
+        # Its status must say what is wrong with the credentials, which the servicer finds out.
+        self._is_discarding = True
+        self._parts = None
         return 0
 
     cdef int _refuse_as_overloaded(self) except -1:
@@ -206,14 +264,17 @@ cdef class Call:
         return self._end_with(code, text, trailers)
 
     cdef int _refuse_long(self) except -1:
-        limit = self._connection._front.message_bytes_max
+        limit = self._message_bytes_max()
+        if self.is_limited:
+            return self._exceed_limits(b"a message is longer than %d bytes" % limit)
         return self._refuse(MESSAGE_TOO_LONG, b"a message is longer than %d bytes (grpc-max-message-bytes)" % limit)
 
     cdef int _end_message(self) except -1:
         cdef bytes message = self._parts[0] if len(self._parts) == 1 else b"".join(self._parts)
         self._parts = None
         self._prefix_size = self._have = self._need = 0
-        if self._prefix[0]:
+        # .NET marks an empty message as compressed, and sends no bytes for it.
+        if self._prefix[0] and message:
             message = self._expanded(message)
             if message is None:
                 return 0
@@ -228,7 +289,7 @@ cdef class Call:
 
     cdef bytes _expanded(self, bytes message):
         """Decompress a message, or refuse the call and return None."""
-        limit = self._connection._front.message_bytes_max
+        limit = self._message_bytes_max()
         reader = decompressobj(_WINDOW_BITS[self._encoding])
         try:
             expanded = reader.decompress(message, limit + 1)
@@ -241,12 +302,21 @@ cdef class Call:
         if not reader.eof:
             self._refuse(MALFORMED_STREAM, b"a compressed message is not whole")
             return None
+        if reader.unused_data:
+            self._refuse(MALFORMED_STREAM, b"a compressed message has bytes after its end")
+            return None
         # The decompressed size is what stays in memory until a servicer takes the message.
         return expanded if self._hold(max(0, len(expanded) - len(message))) else None
 
     cdef bint _hold(self, Py_ssize_t size) except -1:
         """Account for request bytes, or refuse the call at the front's limit. A call that is alone may exceed it."""
         cdef Front front = self._connection._front
+        if self.is_limited:
+            if self._held + size > LIMITED_BYTES_MAX:
+                self._exceed_limits(b"the unanswered messages are longer than %d bytes" % LIMITED_BYTES_MAX)
+                return False
+            self._held += size
+            return True
         if front._held_bytes > self._held and front._held_bytes + size > front.request_bytes_max:
             self._refuse_as_overloaded()
             return False
@@ -256,7 +326,8 @@ cdef class Call:
 
     cdef int _release(self, Py_ssize_t kept) except -1:
         """Release this call's request bytes from the front's count, except for ``kept`` bytes."""
-        self._connection._front._held_bytes -= self._held - kept
+        if not self.is_limited:
+            self._connection._front._held_bytes -= self._held - kept
         self._held = kept
         return 0
 
@@ -264,15 +335,30 @@ cdef class Call:
         if self._is_waiting:
             self._is_waiting = False
             self._connection._front._waiting -= 1
+            if self._deadline_s:
+                self._connection._front._incomplete.discard(self)
+                self.timeout = _timeout_of(self._deadline_s - monotonic())
+                self._deadline_s = 0
         return 0
+
+    cdef int _drop_input(self) except -1:
+        """Free the input that no servicer has got. The stream may stay for as long as its client does not read."""
+        self._parts = None
+        self._have = 0
+        if self._is_waiting or self.is_limited:
+            self.request = None
+        self._stop_waiting()
+        return self._release(0)
 
     cdef int _on_frame_received(self, bint is_first) except -1:
         """Advance the call after a HEADERS or DATA frame."""
         cdef Front front = self._connection._front
-        if self._is_closed:
+        if self._is_closed or self._is_discarding:
             return 0
         if is_first:
             self._open()
+            if self._is_finished:
+                self.metadata = self.authorization = None
         if self.is_complete and not self._is_finished:
             self._stop_waiting()
             if self._is_other_http:
@@ -282,7 +368,12 @@ cdef class Call:
         if self._is_finished:
             # The call was refused or has already been answered.
             return 0
-        if self._is_stream:
+        if self._messages is not None:
+            if self.is_complete and self.request is not None:
+                # The servicer has started at the headers, and reads the request as a stream of one message.
+                self._messages.append(self.request)
+                self.request = None
+                self._unread += 1
             if (self._messages or self.is_complete) and not self._has_new_messages:
                 self._has_new_messages = True
                 front._with_messages.append(self)
@@ -335,7 +426,11 @@ cdef class Call:
             self._drop_answer()
             return False
         self._put_message(message)
-        return self._queued > QUEUED_BYTES
+        return self._is_backed_up()
+
+    cdef bint _is_backed_up(self) noexcept:
+        """Return whether the servicer should wait. A limited call stays in its quota until all its output is taken."""
+        return self._queued > (0 if self.is_limited else QUEUED_BYTES)
 
     cdef bint _has_room(self, Py_ssize_t size) noexcept:
         """Return whether a call's first response may be queued. Short ones are bounded by the number of streams."""
@@ -377,6 +472,13 @@ cdef class Call:
         if self._is_closed or self._is_finished:
             return
         self._is_finished = True
+        if self.is_limited:
+            # The call leaves its quota, so it must hold nothing more.
+            self._drop_input()
+            if self._sending is not None:
+                self._reset()
+                self._connection._touch()
+                return
         self._trailers = [(b"grpc-status", b"%d" % code)]
         if text:
             self._trailers.append((b"grpc-message", text))
@@ -408,8 +510,7 @@ cdef class Call:
     cdef int _end_with(self, code, bytes text, list trailers) except -1:
         """Abort the call with a status, and notify its servicer if one is running."""
         self.finish(code, text, trailers)
-        self._stop_waiting()
-        self._release(0)
+        self._drop_input()
         if self.on_closed is not None:
             self._connection._front._aborted.append(self)
         return 0
@@ -453,8 +554,7 @@ cdef class Call:
         self._is_closed = True
         self._connection._unsent_bytes -= self._queued + self._sent
         self._sending, self._queue, self._queued, self._sent = None, None, 0, 0
-        self._stop_waiting()
-        self._release(0)
+        self._drop_input()
         if self.on_closed is not None and not self._is_finished:
             self._connection._front._aborted.append(self)
         if self.on_room is not None:
@@ -492,7 +592,7 @@ cdef ssize_t _next_bytes(
             call._sent = 0
     call._queued -= given
     call._connection._sent_bytes += given
-    if call.on_room is not None and call._queued <= QUEUED_BYTES:
+    if call.on_room is not None and not call._is_backed_up():
         call._connection._front._callbacks_due.append(call.on_room)
         call.on_room = None
     if call._sending is None and call._is_finished:
@@ -554,10 +654,10 @@ cdef int _on_header(
     elif name_size == 2 and memcmp(name, "te", 2) == 0:
         pass
     elif name_size == 12 and memcmp(name, "grpc-timeout", 12) == 0:
-        call.timeout = PyBytes_FromStringAndSize(<const char*>value, value_size)
+        call.timeout = PyBytes_FromStringAndSize(<const char*>value, min(value_size, <size_t>SHORT_HEADER_BYTES))
     elif name_size == 13 and memcmp(name, "grpc-encoding", 13) == 0:
         if value_size != 8 or memcmp(value, "identity", 8) != 0:
-            call._encoding = PyBytes_FromStringAndSize(<const char*>value, value_size)
+            call._encoding = PyBytes_FromStringAndSize(<const char*>value, min(value_size, <size_t>SHORT_HEADER_BYTES))
     elif name_size == 13 and memcmp(name, "authorization", 13) == 0:
         if not _is_same(connection._last_authorization, <const char*>value, value_size):
             connection._last_authorization = PyBytes_FromStringAndSize(<const char*>value, value_size)
@@ -587,8 +687,10 @@ cdef int _take_path(Connection connection, Call call, const char* text, size_t s
         connection._last_path = path
         connection._last_method = method
         connection._last_is_stream = method is not None and method.is_stream
+        connection._last_is_public = method is not None and method.is_public
     call.method = connection._last_method
     call._is_stream = connection._last_is_stream
+    call._is_public = connection._last_is_public
     return 0
 
 

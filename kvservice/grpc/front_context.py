@@ -17,13 +17,15 @@ from typing import Any, Final, NoReturn, Protocol
 import grpc
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.errors import CommitTimeout, RedanError
+from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 DIGITS_MAX: Final = 8
 BINARY: Final = "-bin"
+UNAUTHENTICATED_MESSAGE_BYTES_MAX: Final = 4096
+"""The longest message of a call without valid credentials. Requests of health and reflection hold only a name."""
 
 
 class Call(Protocol):
@@ -38,6 +40,8 @@ class Call(Protocol):
     on_closed: Callable[[], object] | None
     on_room: Callable[[], object] | None
     is_over: bool
+    is_limited: bool
+    has_authenticated_connection: bool
 
     @property
     def peer(self) -> str:
@@ -53,6 +57,9 @@ class Call(Protocol):
 
     def cache_credentials(self, known: object) -> None:
         """Cache the connection's credentials as accepted."""
+
+    def lift_limits(self) -> bool:
+        """Treat the call as authenticated from now on; return False if part of its request was discarded."""
 
     def accept(self) -> None:
         """Acknowledge a message of the request stream, so that the client can send more."""
@@ -104,6 +111,8 @@ def refused(reason: str, text: bytes) -> tuple[int, bytes, list[tuple[bytes, byt
 
 DEADLINE_EXCEEDED: Final = ending_of(CommitTimeout())
 """The arguments of ``Call.finish`` for a call whose deadline passes while it runs."""
+REQUEST_TOO_LATE: Final = ending_of(DeadlinePassed())
+"""The same for a call whose deadline passes before its request has arrived."""
 
 
 def text_of(value: bytes) -> str:
@@ -163,6 +172,15 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return the seconds until the deadline, or None if the call has none."""
         return None if self.deadline_s is None else max(0.0, self.deadline_s - self._loop.time())
+
+    @property
+    def has_authenticated_connection(self) -> bool:
+        """Whether any call of the connection has had valid credentials."""
+        return self._call.has_authenticated_connection
+
+    def lift_limits(self) -> bool:
+        """Treat the call as authenticated from now on; return False if part of its request was discarded."""
+        return self._call.lift_limits()
 
     def receive(self) -> None:
         """Start queueing the messages of a request stream."""

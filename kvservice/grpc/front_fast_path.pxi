@@ -132,6 +132,9 @@ def sort_calls(
     cdef bytes key, value, request_id
     cdef bint is_get
     for call in calls:
+        if call.is_limited:
+            others.append(call)
+            continue
         is_get = call.method is get
         if (is_get or call.method is set_) and PyBytes_GET_SIZE(call.request) <= FAST_PATH_BYTES_MAX:
             if call._connection._known is not known or call._connection._known_by is not call.authorization:

@@ -3,8 +3,9 @@
 Every call that the fast path does not handle runs its servicer in a task, as with grpc.aio. If the compiled module is
 missing or disabled, grpc.aio itself is the fallback (grpc/server).
 
-Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit is closed
-immediately. Shutdown is graceful: clients get GOAWAY in two steps, so that calls on their way are answered. Running
+Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit displaces the
+oldest unauthenticated one, and is closed immediately if there is none.
+Shutdown is graceful: clients get GOAWAY in two steps, so that calls on their way are answered. Running
 calls get a grace period, and calls that outlast it end with SESSION_ENDED.
 Leaves to the caller: binding the sockets, setting the limits (``front``), and certificates.
 """
@@ -19,11 +20,11 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 import grpc
-from google.protobuf.message import DecodeError
 
 from kvservice.grpc.backend import SessionEnded
-from kvservice.grpc.calls import NotAMessage
-from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
+from kvservice.grpc.callers import address_in
+from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of, text_of
+from kvservice.grpc.unauthenticated import PUBLIC_PREFIXES, UnauthenticatedCalls
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured
@@ -37,6 +38,10 @@ BACKLOG: Final = 4096
 ACCEPTS_MAX: Final = 100
 """Connections accepted per event-loop iteration."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
+EXPIRE_SECONDS: Final = 0.05
+"""How often the deadlines of incomplete requests are checked. One timer for all is cheaper than one for each."""
+UNAUTHENTICATED_CONNECTIONS_MIN: Final = 256
+"""Every connection begins unauthenticated, so clients that connect together need room even if `maxclients` is low."""
 NOTICE_SECONDS: Final = 0.5
 """Time for a client's last calls to arrive at shutdown, if it does not answer the ping: more than a round trip."""
 LINGER_SECONDS: Final = 0.5
@@ -60,11 +65,12 @@ class CallDetails(NamedTuple):
 class Method:
     """A method with its handler."""
 
-    __slots__ = ("handler", "is_stream", "parse", "path")
+    __slots__ = ("handler", "is_public", "is_stream", "parse", "path")
 
     def __init__(self, path: str, handler: Any) -> None:
         self.path = path
         self.handler = handler
+        self.is_public = path.startswith(PUBLIC_PREFIXES)
         self.is_stream: bool = handler.request_streaming
         self.parse: Callable[[bytes], Any] = handler.request_deserializer or bytes
 
@@ -72,14 +78,18 @@ class Method:
 class FrontServer:
     """Listens and runs calls."""
 
-    def __init__(self, connections_max: int) -> None:
+    def __init__(self, connections_max: int, unauthenticated: UnauthenticatedCalls) -> None:
         self.front: Any = _front.Front(self._begin, self.find)
         """The compiled part; its limits may be set."""
         self.front.flush_soon = self.flush_soon
+        self.front.expire_soon = self._expire_soon
+        self.front.accepts = self._accepts
         self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
         self.take_fast_path: Callable[[list[Call]], list[Call]] | None = None
         """Optional fast path: receives the ready calls of a poll and returns those that need their servicers."""
         self._connections_max = connections_max
+        self._unauthenticated = unauthenticated
+        self._is_expiry_due = False
         self._handlers: list[Any] = []
         self._methods: dict[bytes, Method] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -156,11 +166,21 @@ class FrontServer:
 
     def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
         if self.front.connections >= self._connections_max:
+            self.front.drop_unauthenticated()
+        if self.front.connections >= self._connections_max:
             connected.close()
             return
         is_ipv6 = connected.family == socket.AF_INET6
         peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
         self.front.add(connected, peer)
+        # There is one for each health Watch, but half of the descriptors remain for TLS handshakes and real clients.
+        wanted = max(UNAUTHENTICATED_CONNECTIONS_MIN, self._unauthenticated.watches.size_max())
+        if self.front.unauthenticated_connections > min(wanted, max(1, self._connections_max // 2)):
+            self.front.drop_unauthenticated()
+
+    def _accepts(self, authorization: bytes | None, peer: str) -> bool:
+        text = None if authorization is None else text_of(authorization)
+        return self._unauthenticated.accepts(text, address_in(peer))
 
     def _listen_again(self, listener: socket.socket) -> None:
         if listener in self._listeners:
@@ -218,6 +238,8 @@ class FrontServer:
         """Start a servicer task for each call of a poll that the fast path does not take."""
         for call in calls if self.take_fast_path is None else self.take_fast_path(calls):
             method: Method = call.method
+            if call.is_limited:
+                method = Method(method.path, self._unauthenticated.handler_for(method.path, method.handler))
             context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
             if method.is_stream:
                 context.receive()
@@ -229,6 +251,15 @@ class FrontServer:
                 context.deadline_s = self._loop.time() + seconds
                 timer = self._loop.call_later(seconds, self._expire, call, task)
                 task.add_done_callback(partial(_cancel, timer))
+
+    def _expire_soon(self) -> None:
+        if not self._is_expiry_due:
+            self._is_expiry_due = True
+            self._loop.call_later(EXPIRE_SECONDS, self._expire_requests)
+
+    def _expire_requests(self) -> None:
+        self._is_expiry_due = False
+        self.front.expire_requests()
 
     def _expire(self, call: Call, task: asyncio.Task[None]) -> None:
         """End a call whose deadline has passed."""
@@ -242,12 +273,7 @@ class FrontServer:
         try:
             request = context.requests(method.parse) if method.is_stream else method.parse(call.request)
             if handler.response_streaming:
-                responses = (handler.stream_stream if method.is_stream else handler.unary_stream)(request, context)
-                if hasattr(responses, "__aiter__"):
-                    async for response in responses:
-                        await context.write(response)
-                else:
-                    await responses
+                await (handler.stream_stream if method.is_stream else handler.unary_stream)(request, context)
                 context.end()
             else:
                 respond = handler.stream_unary if method.is_stream else handler.unary_unary
@@ -255,9 +281,6 @@ class FrontServer:
         except grpc.aio.AbortError:
             # `context.abort` has already sent the status.
             pass
-        except DecodeError:
-            # Only from the standard services; grpc/calls decodes the requests of all others.
-            call.finish(*ending_of(NotAMessage(f"the request is not a message of {method.path}")))
         except asyncio.CancelledError:
             call.finish(*ending_of(SessionEnded()))
             raise

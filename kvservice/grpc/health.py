@@ -7,7 +7,7 @@ runs.
 
 Guarantees: ``Check`` and ``List`` return the current status, and ``Watch`` reports a change within ``POLL_SECONDS``. A
 client that does not read delays no other.
-Leaves to the caller: the definition of readiness.
+Leaves to the caller: the definition of readiness; limits, and turning errors into a status (grpc/unauthenticated).
 Reference: grpc.health.v1.
 """
 
@@ -21,7 +21,6 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 
 from kvservice.errors import RequestError
-from kvservice.grpc.calls import end_with
 from kvservice.node.health import NodeHealth as NodeHealth
 
 POLL_SECONDS: Final = 0.1
@@ -46,6 +45,9 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         self._health = health
         self._is_leader = is_leader
         self._is_stopping = False
+        self._waiting: dict[tuple[str, int | None], set[asyncio.Event]] = {}
+        """The Watches by their service and its last status. They share one timer, so an idle one costs no time."""
+        self._timer: asyncio.TimerHandle | None = None
 
     def stop(self) -> None:
         """Report NOT_SERVING for every service, and end the health ``Watch`` streams."""
@@ -68,7 +70,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         """Return the status of one service."""
         status = self.status_of(request.service)
         if status is None:
-            await end_with(context, UnknownService(f"there is no health of '{request.service:.64}'"))
+            raise UnknownService(f"there is no health of '{request.service:.64}'")
         return health_pb2.HealthCheckResponse(status=status)
 
     async def List(self, request: Any, context: HealthContext) -> Any:  # noqa: N802 - the name of the call
@@ -81,12 +83,32 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         last: int | None = None
         while True:
             is_last = self._is_stopping
-            status = self.status_of(request.service)
-            if status is None:
-                status = int(health_pb2.HealthCheckResponse.SERVICE_UNKNOWN)
+            found = self.status_of(request.service)
+            status = int(health_pb2.HealthCheckResponse.SERVICE_UNKNOWN) if found is None else found
             if status != last:
                 yield health_pb2.HealthCheckResponse(status=status)
                 last = status
             if is_last:
                 return
-            await asyncio.sleep(POLL_SECONDS)
+            await self._wait_for_change("unknown" if found is None else request.service, found)
+
+    async def _wait_for_change(self, service: str, status: int | None) -> None:
+        changed, waiting = asyncio.Event(), self._waiting.setdefault((service, status), set())
+        waiting.add(changed)
+        self._poll_later()
+        try:
+            await changed.wait()
+        finally:
+            waiting.remove(changed)
+
+    def _poll_later(self) -> None:
+        if self._timer is None and any(self._waiting.values()):
+            self._timer = asyncio.get_running_loop().call_later(POLL_SECONDS, self._poll)
+
+    def _poll(self) -> None:
+        self._timer = None
+        self._poll_later()
+        for (service, status), waiting in self._waiting.items():
+            if waiting and (self._is_stopping or self.status_of(service) != status):
+                for changed in waiting:
+                    changed.set()

@@ -101,6 +101,7 @@ cdef extern from *:
     void nghttp2_session_del(nghttp2_session*)
     int nghttp2_session_want_read(nghttp2_session*)
     int nghttp2_session_want_write(nghttp2_session*)
+    size_t nghttp2_session_get_outbound_queue_size(nghttp2_session*)
     int nghttp2_session_consume(nghttp2_session*, int32_t, size_t)
     int nghttp2_session_consume_connection(nghttp2_session*, size_t)
     int nghttp2_session_consume_stream(nghttp2_session*, int32_t, size_t)

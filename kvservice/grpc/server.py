@@ -9,7 +9,7 @@ server leaves 480 unanswered after 18 s, and 8 servers none.
 Guarantees: an address in use raises OSError before anything is served, even if another Redan process has it. Clients
 that ping every ten seconds stay connected. Connections have no maximum age, which would cut Pipeline streams. At
 shutdown, no call that may have been applied ends as UNAVAILABLE. Health checks and reflection need no password: load
-balancers have none, and neither reveals data.
+balancers have none, and neither reveals data. grpc/unauthenticated limits them.
 Leaves to the caller: the definition of readiness, and stopping dispatch before the server.
 Reference: gRPC core, grpc_types.h (channel arguments).
 """
@@ -36,7 +36,7 @@ from kvservice.grpc import migration, repair, shards
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.backup import BackupService
 from kvservice.grpc.callers import guarded
-from kvservice.grpc.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
+from kvservice.grpc.calls import Gate, bidirectional, server_streaming, unary
 from kvservice.grpc.change_feed import ChangeFeedService
 from kvservice.grpc.cluster import ClusterService
 from kvservice.grpc.compare_and_swap import CompareAndSwap
@@ -54,6 +54,7 @@ from kvservice.grpc.locks import LockCalls
 from kvservice.grpc.ranges import RangeCalls
 from kvservice.grpc.sets import SetCalls
 from kvservice.grpc.sorted_sets import SortedSetCalls
+from kvservice.grpc.unauthenticated import CALLS_MAX, UnauthenticatedCalls
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
@@ -113,6 +114,7 @@ class ApiServer:
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
         self.gate = Gate(replica.config, replica.this_node.rights, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
+        self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
         self._connections = connections
         self._node_health = health
         self._health = HealthService(health, lambda: replica.node.is_leader)
@@ -158,7 +160,7 @@ class ApiServer:
     async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
         """Start the compiled front and return its port."""
         listeners = await bound("grpc_addr", self._replica.config.grpc_addr)
-        server = FrontServer(grpc_connections_max())
+        server = FrontServer(grpc_connections_max(), self.unauthenticated)
         register(as_server(server))
         assert self._backend is not None
         self._fast_path = FastPath(self._backend, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
@@ -166,6 +168,8 @@ class ApiServer:
         server.front.hold = self._replica.this_node.buffers.hold
         self._limit(server)
         self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
+        self._replica.this_node.on_config_changed.append(lambda _fields: server.front.forget_credentials())
+        self._replica.this_node.rights.on_change.append(server.front.forget_credentials)
         server.start(listeners)
         self._servers.append(server)
         return int(listeners[0].getsockname()[1])
@@ -198,11 +202,12 @@ class ApiServer:
         for _ in range(servers):
             server = grpc.aio.server(
                 options=options(config, connections_max // servers),
-                # The Gate enforces maxclients with a better error. This limit is for services that bypass it.
-                maximum_concurrent_rpcs=2 * config.maxclients,
+                interceptors=[self.unauthenticated],
+                # The Gate and the three quotas have better errors. Beyond them, this leaves maxclients for the calls
+                # that they do not see: those whose request is incomplete, or whose status is unread.
+                maximum_concurrent_rpcs=4 * config.maxclients + CALLS_MAX,
             )
             register(server)
-            server.add_generic_rpc_handlers((AnyMethod(),))
             port = open_port(opens(server), addresses, port)
             await server.start()
             self._servers.append(server)

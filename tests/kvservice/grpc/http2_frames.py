@@ -53,11 +53,12 @@ def header_block(*headers: tuple[bytes, bytes]) -> bytes:
 
 
 def request_headers(method: str, *more: tuple[bytes, bytes]) -> bytes:
-    """Return the headers of a call of KVService."""
+    """Return the headers of a call, given its path or the name of a method of KVService."""
+    path = method if method.startswith("/") else f"/redan.kv.v1.KVService/{method}"
     return header_block(
         (b":method", b"POST"),
         (b":scheme", b"http"),
-        (b":path", f"/redan.kv.v1.KVService/{method}".encode()),
+        (b":path", path.encode()),
         (b":authority", b"test"),
         (b"te", b"trailers"),
         (b"content-type", b"application/grpc"),

@@ -51,7 +51,8 @@ def basic(name: str, password: str = "pw") -> tuple[tuple[str, str], ...]:
 async def told(client: Client, name: str, request: Message, metadata: Any = None) -> str:
     """Return OK, or the reason why a call fails."""
     path = f"/{METHODS[name].containing_service.full_name}/{name}"
-    call = client.channel.stream_stream(path)([request.SerializeToString()], metadata=metadata, timeout=10)
+    # Sent with the headers, as by a stub: grpc.aio reports a later write into a refused call as INTERNAL.
+    call = client.channel.unary_stream(path)(request.SerializeToString(), metadata=metadata, timeout=10)
     try:
         await call.read()
         if await call.code() is not None:
