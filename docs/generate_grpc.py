@@ -135,7 +135,7 @@ Health and reflection need no credentials, and ignore any. These calls have limi
 |---|---|---|
 | a message of health or reflection, also decompressed | 4 KiB; 32 KiB unanswered in a call | `MESSAGE_TOO_LONG` |
 | health Watches | `maxclients`, with no deadline | the oldest ends with `OVERLOADED` |
-| other calls, until their replies are sent | 256 | the oldest ends with `OVERLOADED` |
+| other calls, until their replies are sent | 128 | the oldest ends with `OVERLOADED` |
 | the duration of those other calls | 20 s | `DEADLINE_PASSED` |
 | connections that have never sent valid credentials | `maxclients`, at least 256 | the oldest is closed |
 | the time of such a connection without a call | 60 s | it is closed |
@@ -144,6 +144,9 @@ Such connections get at most half of all gRPC connections, which is 5,000 unless
 connection that has four calls in a full quota displaces no other: its new call is refused. Once a connection has sent
 valid credentials, or if it needs none, its health and reflection calls have another quota of `maxclients`, and no
 deadline. That includes all callers on a connection that a proxy shares.
+
+Such a connection takes about 25 KiB with a health Watch, and 50 KiB with unfinished headers. Unread replies of
+reflection take about 30 MiB in all. Lower `maxclients` to lower the total.
 
 A follower may get a new password some milliseconds late. A request above 4 KiB that uses the password in that time
 fails with `OVERLOADED`, and can be retried.

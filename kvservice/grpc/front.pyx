@@ -140,6 +140,9 @@ cdef class Connection:
     """The last `authorization` header that ``accepts`` found valid, and the front's ``_credentials_version`` then."""
     cdef bint _is_authenticated
     cdef long long _last_call_tick
+    cdef bint _has_continued_headers
+    cdef size_t _continued_bytes
+    """Whether a header block of several frames is open, and the size of the reads that have ended inside it."""
     cdef char* _out
     cdef size_t _size
     cdef size_t _room
@@ -207,6 +210,16 @@ cdef class Connection:
             count += call._is_known and not (call._is_other_http or call._is_finished or call._is_closed)
         return count
 
+    cdef bint _sends_too_much(self, size_t size) noexcept:
+        """Count a read of an unauthenticated connection, and return whether nghttp2 now holds too much for it."""
+        if self._has_continued_headers:
+            # nghttp2 collects up to 128 KiB of one header before it reports it.
+            self._continued_bytes += size
+        return (
+            self._continued_bytes > SLICE_BYTES
+            or nghttp2_session_get_outbound_queue_size(self._session) > 2 * STREAMS_MAX
+        )
+
     cdef bint _holds_too_much(self) except -1:
         """Return whether an unauthenticated connection is over its limits, when no more can be sent to it."""
         return (
@@ -252,8 +265,7 @@ cdef class Connection:
         if redan_h2_receive(self._session, <const uint8_t*>_received, size) < 0:
             self._linger()
             return size
-        if not self._is_authenticated and nghttp2_session_get_outbound_queue_size(self._session) > 2 * STREAMS_MAX:
-            # The client provokes frames faster than they are sent.
+        if not self._is_authenticated and self._sends_too_much(size):
             self._close()
             return size
         # A read that completed no call is probably part of a long message, which is cheap to take in larger pieces.
@@ -636,6 +648,7 @@ nghttp2_option_set_no_closed_streams(_option, 1)
 redan_h2_allow_blanks(_option)
 redan_h2_limit_resets(_option, RESETS_AT_ONCE_MAX, RESETS_A_SECOND_MAX)
 nghttp2_session_callbacks_new(&_callbacks)
+nghttp2_session_callbacks_set_on_begin_frame_callback(_callbacks, _on_begin_frame)
 nghttp2_session_callbacks_set_on_begin_headers_callback(_callbacks, _on_begin_headers)
 nghttp2_session_callbacks_set_on_header_callback(_callbacks, _on_header)
 nghttp2_session_callbacks_set_on_data_chunk_recv_callback(_callbacks, _on_data)

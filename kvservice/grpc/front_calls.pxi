@@ -8,8 +8,6 @@ cdef str UNKNOWN_COMPRESSION = "UNKNOWN_COMPRESSION"
 cdef str MESSAGE_TOO_LONG = "MESSAGE_TOO_LONG"
 cdef str MALFORMED_STREAM = "MALFORMED_STREAM"
 
-cdef tuple _IGNORED_HEADERS = (b"accept-encoding", b"content-length", b"grpc-accept-encoding", b"te", b"user-agent")
-"""Headers that client libraries add and no servicer needs."""
 cdef dict _WINDOW_BITS = {b"gzip": MAX_WBITS + 16, b"deflate": MAX_WBITS}
 """zlib's window bits for each supported request compression."""
 cdef enum:
@@ -75,8 +73,6 @@ cdef class Call:
     """Whether the call has the limits of a caller without credentials."""
     cdef readonly bytes authorization
     """The `authorization` header, or None. Consecutive equal headers on a connection share one object."""
-    cdef readonly list metadata
-    """(name, value) of the client's other headers, or None. A limited call keeps none."""
     cdef readonly bytes request
     """The request message, unless the call has a request stream."""
     cdef public object on_message
@@ -173,7 +169,7 @@ cdef class Call:
         self._is_known = True
         if self._is_other_http:
             # Not gRPC: it gets HTTP status 415 when its request has ended.
-            self.metadata = self.authorization = None
+            self.authorization = None
             return 0
         if self._header_bytes > HEADER_BYTES_MAX:
             return self._refuse(MESSAGE_TOO_LONG, b"the headers are longer than %d bytes" % HEADER_BYTES_MAX)
@@ -185,7 +181,6 @@ cdef class Call:
             return self._end_with(code, text, trailers)
         if self._is_public or not self._connection._accepts(self.authorization):
             self.is_limited = True
-            self.metadata = None
             if self._is_public:
                 self.authorization = None
                 self._connection._last_call_tick = front._tick
@@ -358,7 +353,7 @@ cdef class Call:
         if is_first:
             self._open()
             if self._is_finished:
-                self.metadata = self.authorization = None
+                self.authorization = None
         if self.is_complete and not self._is_finished:
             self._stop_waiting()
             if self._is_other_http:
@@ -611,6 +606,15 @@ cdef ssize_t _next_bytes(
     return given
 
 
+cdef int _on_begin_frame(nghttp2_session* session, const nghttp2_frame_hd* head, void* user_data) noexcept:
+    if head.type != NGHTTP2_CONTINUATION or head.flags & NGHTTP2_FLAG_END_HEADERS:
+        (<Connection>user_data)._continued_bytes = 0
+        (<Connection>user_data)._has_continued_headers = (
+            head.type == NGHTTP2_HEADERS and not head.flags & NGHTTP2_FLAG_END_HEADERS
+        )
+    return 0
+
+
 cdef int _on_begin_headers(nghttp2_session* session, const nghttp2_frame* frame, void* user_data) noexcept:
     cdef Connection connection = <Connection>user_data
     cdef Call call
@@ -644,15 +648,12 @@ cdef int _on_header(
     # The header list size as RFC 9113 defines it.
     call._header_bytes += name_size + value_size + 32
     if call._header_bytes > HEADER_BYTES_MAX:
-        call.metadata = None
         return 0
     if name[0] == c":":
         if name_size == 5 and memcmp(name, ":path", 5) == 0:
             _take_path(connection, call, <const char*>value, value_size)
     elif name_size == 12 and memcmp(name, "content-type", 12) == 0:
         call._is_other_http = value_size < 16 or memcmp(value, "application/grpc", 16) != 0
-    elif name_size == 2 and memcmp(name, "te", 2) == 0:
-        pass
     elif name_size == 12 and memcmp(name, "grpc-timeout", 12) == 0:
         call.timeout = PyBytes_FromStringAndSize(<const char*>value, min(value_size, <size_t>SHORT_HEADER_BYTES))
     elif name_size == 13 and memcmp(name, "grpc-encoding", 13) == 0:
@@ -663,12 +664,6 @@ cdef int _on_header(
             connection._last_authorization = PyBytes_FromStringAndSize(<const char*>value, value_size)
         if call.authorization is None:
             call.authorization = connection._last_authorization
-    elif name_size != 10 or memcmp(name, "user-agent", 10) != 0:
-        key = PyBytes_FromStringAndSize(<const char*>name, name_size)
-        if key not in _IGNORED_HEADERS:
-            if call.metadata is None:
-                call.metadata = []
-            call.metadata.append((key, PyBytes_FromStringAndSize(<const char*>value, value_size)))
     return 0
 
 

@@ -1,6 +1,6 @@
 """An implementation of grpc.aio's ServicerContext for calls that arrive through the compiled front.
 
-Guarantees: metadata, status details, streams and deadlines behave as with grpc.aio. Writing to a response stream waits
+Guarantees: trailers, status details, streams and deadlines behave as with grpc.aio. Writing to a response stream waits
 while the client does not read. A client whose messages are not being read can send at most one more window.
 Leaves to the caller: running the servicer and ending the call (grpc/front_server). Responses are never compressed.
 Reference: gRPC over HTTP/2 (status messages, binary metadata, timeouts).
@@ -9,8 +9,7 @@ Reference: gRPC over HTTP/2 (status messages, binary metadata, timeouts).
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Event, Queue
-from base64 import b64decode, b64encode
-from binascii import Error as NotBase64
+from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Final, NoReturn, Protocol
 
@@ -34,7 +33,6 @@ class Call(Protocol):
     method: Any
     timeout: bytes | None
     authorization: bytes | None
-    metadata: list[tuple[bytes, bytes]] | None
     request: bytes
     on_message: Callable[[bytes | None], object] | None
     on_closed: Callable[[], object] | None
@@ -123,17 +121,6 @@ def text_of(value: bytes) -> str:
         return value.decode("latin-1")
 
 
-def _decoded(name: bytes, value: bytes) -> tuple[str, str | bytes]:
-    """Convert a header to a metadata item. A binary value that is not valid base64 is left unchanged."""
-    key = name.decode("latin-1")
-    if key.endswith(BINARY):
-        try:
-            return key, b64decode(value + b"=" * (-len(value) % 4), validate=True)
-        except NotBase64:
-            return key, value
-    return key, text_of(value)
-
-
 class FrontContext(grpc.aio.ServicerContext[Any, Any]):
     """The context of one call."""
 
@@ -162,12 +149,9 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         return self._call.peer
 
     def invocation_metadata(self) -> Any:
-        """Return the request metadata, without the headers that client libraries add."""
-        call = self._call
-        headers = [_decoded(name, value) for name, value in call.metadata or ()]
-        if call.authorization is not None:
-            headers.append(("authorization", text_of(call.authorization)))
-        return tuple(headers)
+        """Return the `authorization` metadata. The front keeps no other, because no servicer reads any."""
+        authorization = self._call.authorization
+        return () if authorization is None else (("authorization", text_of(authorization)),)
 
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return the seconds until the deadline, or None if the call has none."""

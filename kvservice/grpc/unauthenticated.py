@@ -37,7 +37,7 @@ from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 """The paths of the methods that need no credentials."""
 HEALTH_WATCH: Final = "/grpc.health.v1.Health/Watch"
-CALLS_MAX: Final = 256
+CALLS_MAX: Final = 128
 """Probes and refusals take milliseconds, so few run at a time. Each may hold a reply of reflection."""
 CALL_SECONDS: Final = 20.0
 """As long as a handshake may take."""

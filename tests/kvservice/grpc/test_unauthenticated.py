@@ -17,6 +17,7 @@ from kvservice.protocol.reply import Pending
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.http2_frames import (
+    CONTINUATION,
     DATA,
     END_HEADERS,
     END_STREAM,
@@ -232,6 +233,15 @@ async def test_unfinished_requests_that_are_not_grpc_close_an_unauthenticated_co
     async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
         await received(client, b"".join(frame(HEADERS, END_HEADERS, stream, headers) for stream in range(1, 35, 2)))
         assert front_of(node).connections == 0
+
+
+@needs_front
+async def test_a_long_unfinished_header_closes_an_unauthenticated_connection():
+    start = frame(HEADERS, 0, 1, header_block((b"name", b"x" * 60_000))[:100])
+    async with serving(requirepass="secret") as (node, _), Http2Client.connected(node.api.address.port) as client:
+        await received(client, b"")
+        client.send(start + frame(CONTINUATION, 0, 1, b"x" * 16_000) * 3)
+        assert GOAWAY not in [each.kind for each in await client.read_to_the_end()], "closed before its deadline"
 
 
 @both_servers
