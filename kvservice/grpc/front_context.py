@@ -1,6 +1,6 @@
 """An implementation of grpc.aio's ServicerContext for calls that arrive through the compiled front.
 
-Guarantees: metadata, status details, streams and deadlines behave as with grpc.aio. Writing to a response stream waits
+Guarantees: trailers, status details, streams and deadlines behave as with grpc.aio. Writing to a response stream waits
 while the client does not read. A client whose messages are not being read can send at most one more window.
 Leaves to the caller: running the servicer and ending the call (grpc/front_server). Responses are never compressed.
 Reference: gRPC over HTTP/2 (status messages, binary metadata, timeouts).
@@ -9,21 +9,22 @@ Reference: gRPC over HTTP/2 (status messages, binary metadata, timeouts).
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Event, Queue
-from base64 import b64decode, b64encode
-from binascii import Error as NotBase64
+from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Final, NoReturn, Protocol
 
 import grpc
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.errors import CommitTimeout, RedanError
+from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 DIGITS_MAX: Final = 8
 BINARY: Final = "-bin"
+UNAUTHENTICATED_MESSAGE_BYTES_MAX: Final = 4096
+"""The longest message of a call without valid credentials. Requests of health and reflection hold only a name."""
 
 
 class Call(Protocol):
@@ -32,12 +33,13 @@ class Call(Protocol):
     method: Any
     timeout: bytes | None
     authorization: bytes | None
-    metadata: list[tuple[bytes, bytes]] | None
     request: bytes
     on_message: Callable[[bytes | None], object] | None
     on_closed: Callable[[], object] | None
     on_room: Callable[[], object] | None
     is_over: bool
+    is_limited: bool
+    has_authenticated_connection: bool
 
     @property
     def peer(self) -> str:
@@ -53,6 +55,9 @@ class Call(Protocol):
 
     def cache_credentials(self, known: object, owner: bytes) -> None:
         """Cache the connection's credentials as accepted, with the prefix of their user's request ids."""
+
+    def lift_limits(self) -> bool:
+        """Treat the call as authenticated from now on; return False if part of its request was discarded."""
 
     def accept(self) -> None:
         """Acknowledge a message of the request stream, so that the client can send more."""
@@ -104,6 +109,8 @@ def refused(reason: str, text: bytes) -> tuple[int, bytes, list[tuple[bytes, byt
 
 DEADLINE_EXCEEDED: Final = ending_of(CommitTimeout())
 """The arguments of ``Call.finish`` for a call whose deadline passes while it runs."""
+REQUEST_TOO_LATE: Final = ending_of(DeadlinePassed())
+"""The same for a call whose deadline passes before its request has arrived."""
 
 
 def text_of(value: bytes) -> str:
@@ -112,17 +119,6 @@ def text_of(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         return value.decode("latin-1")
-
-
-def _decoded(name: bytes, value: bytes) -> tuple[str, str | bytes]:
-    """Convert a header to a metadata item. A binary value that is not valid base64 is left unchanged."""
-    key = name.decode("latin-1")
-    if key.endswith(BINARY):
-        try:
-            return key, b64decode(value + b"=" * (-len(value) % 4), validate=True)
-        except NotBase64:
-            return key, value
-    return key, text_of(value)
 
 
 class FrontContext(grpc.aio.ServicerContext[Any, Any]):
@@ -153,16 +149,22 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         return self._call.peer
 
     def invocation_metadata(self) -> Any:
-        """Return the request metadata, without the headers that client libraries add."""
-        call = self._call
-        headers = [_decoded(name, value) for name, value in call.metadata or ()]
-        if call.authorization is not None:
-            headers.append(("authorization", text_of(call.authorization)))
-        return tuple(headers)
+        """Return the `authorization` metadata. The front keeps no other, because no servicer reads any."""
+        authorization = self._call.authorization
+        return () if authorization is None else (("authorization", text_of(authorization)),)
 
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return the seconds until the deadline, or None if the call has none."""
         return None if self.deadline_s is None else max(0.0, self.deadline_s - self._loop.time())
+
+    @property
+    def has_authenticated_connection(self) -> bool:
+        """Whether any call of the connection has had valid credentials."""
+        return self._call.has_authenticated_connection
+
+    def lift_limits(self) -> bool:
+        """Treat the call as authenticated from now on; return False if part of its request was discarded."""
+        return self._call.lift_limits()
 
     def receive(self) -> None:
         """Start queueing the messages of a request stream."""
