@@ -134,11 +134,14 @@ Health and reflection need no credentials, and ignore any. These calls have limi
 | what | limit | beyond it |
 |---|---|---|
 | a message of health or reflection, also decompressed | 4 KiB; 32 KiB unanswered in a call | `MESSAGE_TOO_LONG` |
-| health Watches | `maxclients`, with no deadline | the oldest ends with `OVERLOADED` |
+| health Watches | N, with no deadline | the oldest ends with `OVERLOADED` |
 | other calls, until their replies are sent | 128 | the oldest ends with `OVERLOADED` |
 | the duration of those other calls | 20 s | `DEADLINE_PASSED` |
-| connections that have never sent valid credentials | `maxclients`, at least 256 | the oldest is closed |
+| connections that have never sent valid credentials | N, at least 256 | the oldest is closed |
 | the time of such a connection without a call | 60 s | it is closed |
+
+N is one for each 128 KiB of the larger of `query_buffer_bytes_max` and `output_buffer_bytes_max`, at least 256, and at
+most `maxclients`. With the chart's values it is 512.
 
 Such connections get at most half of all gRPC connections, which is 5,000 unless the open-file limit is low. A
 connection that has four calls in a full quota displaces no other: its new call is refused. Once a connection has sent

@@ -174,7 +174,7 @@ class FrontServer:
         peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
         self.front.add(connected, peer)
         # There is one for each health Watch, but half of the descriptors remain for TLS handshakes and real clients.
-        wanted = max(UNAUTHENTICATED_CONNECTIONS_MIN, self._unauthenticated.watches.size_max())
+        wanted = max(UNAUTHENTICATED_CONNECTIONS_MIN, self._unauthenticated.open_max())
         if self.front.unauthenticated_connections > min(wanted, max(1, self._connections_max // 2)):
             self.front.drop_unauthenticated()
 

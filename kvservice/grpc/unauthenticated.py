@@ -3,7 +3,7 @@
 Such a call starts at its headers, on both servers. It takes a place in one of three quotas, and none in the ``Gate``:
 
     health and reflection on a connection that has authenticated     maxclients     no deadline
-    other health Watches, once their request has arrived             maxclients     no deadline
+    other health Watches, once their request has arrived             open_max       no deadline
     all others                                                       CALLS_MAX      CALL_SECONDS
 
 A health Watch has no deadline because client-side health checking keeps one open to every node, without credentials.
@@ -41,6 +41,9 @@ CALLS_MAX: Final = 128
 """Probes and refusals take milliseconds, so few run at a time. Each may hold a reply of reflection."""
 CALL_SECONDS: Final = 20.0
 """As long as a handshake may take."""
+BUDGET_BYTES_EACH: Final = 256 * 1024
+"""A connection and a Watch hold up to a quarter of this, so all together hold a quarter of the clients' budget."""
+OPEN_MIN: Final = 256
 FEW_CALLS: Final = 4
 """A connection with this many calls in a full quota is refused, so that it cannot displace all others."""
 TOO_MANY: Final = "too many calls without credentials are open"
@@ -95,8 +98,13 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         self._rights = replica.this_node.rights
         self._gate = gate
         self.short = Quota(lambda: CALLS_MAX)
-        self.watches = Quota(lambda: replica.config.maxclients)
+        self.watches = Quota(self.open_max)
         self.trusted = Quota(lambda: replica.config.maxclients)
+
+    def open_max(self) -> int:
+        """Return how many connections, and how many health Watches, may stay open without credentials."""
+        affordable = max(OPEN_MIN, self._replica.this_node.buffers.bytes_max // BUDGET_BYTES_EACH)
+        return min(self._replica.config.maxclients, affordable)
 
     def accepts(self, authorization: str | None, address: str) -> bool:
         """Return whether credentials are valid now, without recording a failure."""
