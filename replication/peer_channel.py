@@ -30,6 +30,8 @@ from replication.peer_secret import ClusterSecret, Proof, unproven
 MEBIBYTE: Final = 1024 * 1024
 METADATA_BYTES_MAX: Final = 16 * 1024
 """The metadata limit of a call to the server; gRPC's default."""
+UNAUTHENTICATED_MAX: Final = 128
+"""Connections, and also calls, that have not proved the secret: two from each of 64 members at the same moment."""
 SETTLE_SECONDS: Final = 0.02
 """Time for handshakes in progress to finish before their certificates are replaced. They need microseconds."""
 
@@ -113,6 +115,8 @@ def server_arguments(options: PeerOptions) -> list[tuple[str, int]]:
         ("grpc.max_allowed_incoming_connections", options.connections_max),
         # Drop connections that never complete a handshake, since they count against the limit.
         ("grpc.server_handshake_timeout_ms", int(options.keepalive_seconds * 1000)),
+        # A node closes its connection when the call on it has ended.
+        ("grpc.max_connection_idle_ms", int(options.greeting_seconds_max * 1000)),
     ]
 
 

@@ -12,8 +12,8 @@ Guarantees: an unauthenticated request is refused before it is parsed. A nonce i
 HMACs have different labels, so neither side can reflect the other's. They are compared in constant time. The secret
 appears in no log, error, message or repr.
 Leaves to the caller: logging refused callers. An attacker on the network can still read and change the traffic that
-follows; TLS prevents that. Anyone who reaches the port can request nonces without the secret, which evicts those of
-real nodes and makes them retry, so restrict the port to the nodes.
+follows; TLS prevents that. Anyone who reaches the port can request nonces without the secret; at the limit, the host
+that has the most loses one.
 Reference: RFC 2104 (HMAC), with SHA-256 and a 256-bit nonce from each side.
 """
 
@@ -30,6 +30,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from redan.raft.v1 import raft_pb2
+from replication.unauthenticated import of_busiest_host
 
 CHALLENGE: Final = "/redan.raft.v1.RaftService/Challenge"
 NAME_KEY: Final = "redan-node"
@@ -79,6 +80,7 @@ class _Issued(NamedTuple):
     nonce: bytes
     """The caller's nonce."""
     until_s: float
+    host: str
 
 
 class ClusterSecret:
@@ -127,7 +129,7 @@ class ClusterSecret:
 
     # -- the side that answers -----------------------------------------------------------------------------------------
 
-    def challenge(self, name: str, nonce: bytes) -> bytes:
+    def challenge(self, name: str, nonce: bytes, host: str = "") -> bytes:
         """Issue a nonce for a caller's next call, in exchange for the caller's own. Raise Unproven."""
         if not _NAME.fullmatch(name):
             raise Unproven("it sent an invalid node name")
@@ -135,10 +137,12 @@ class ClusterSecret:
             raise Unproven(f"its nonce has {len(nonce)} bytes, and {NONCE_BYTES} are required")
         now_s = monotonic()
         issued = self._issued
-        while issued and (len(issued) >= ISSUED_MAX or next(iter(issued.values())).until_s < now_s):
+        while issued and next(iter(issued.values())).until_s < now_s:
             del issued[next(iter(issued))]
+        if len(issued) >= ISSUED_MAX:
+            del issued[of_busiest_host(issued, lambda one: issued[one].host)]
         mine = secrets.token_bytes(NONCE_BYTES)
-        issued[mine] = _Issued(name, nonce, now_s + ISSUED_SECONDS)
+        issued[mine] = _Issued(name, nonce, now_s + ISSUED_SECONDS, host)
         return mine
 
     def accept(self, metadata: Iterable[tuple[str, str | bytes]]) -> bytes | None:

@@ -18,7 +18,7 @@ from typing import Final
 import grpc
 
 from replication.http2.server import Server
-from replication.peer_channel import PeerOptions, server_arguments, server_credentials
+from replication.peer_channel import UNAUTHENTICATED_MAX, PeerOptions, server_arguments, server_credentials
 from replication.peer_pems import PeerTls
 from replication.peer_servicer import SERVICE, PeerServicer
 
@@ -66,18 +66,20 @@ class PeerServer:
         self.address = f"{self.address.rpartition(':')[0]}:{port}"
 
     async def _start_compiled(self, addresses: Sequence[str]) -> tuple[Server, int]:
-        options = self._options
         methods = {f"/{SERVICE}/{name}": method for name, method in self._servicer.methods().items()}
-        server = Server(
-            methods, options.limits, self._tls, calls_max=options.rpcs_max, connections_max=options.connections_max
-        )
+        server = Server(methods, self._options, self._tls)
         return server, await server.start(addresses)
 
     async def _start_fallback(self, addresses: Sequence[str]) -> tuple[grpc.aio.Server, int]:
         options, tls = self._options, self._tls
         credentials = None if tls is None else [await asyncio.to_thread(server_credentials, tls) for _ in addresses]
-        server = grpc.aio.server(options=server_arguments(options), maximum_concurrent_rpcs=options.rpcs_max)
-        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, self._servicer.methods()),))
+        # Twice, because a call that gives way to a new one takes a moment to end.
+        calls_max = options.rpcs_max + 2 * UNAUTHENTICATED_MAX
+        server = grpc.aio.server(options=server_arguments(options), maximum_concurrent_rpcs=calls_max)
+        handlers: dict[str, grpc.RpcMethodHandler[bytes, bytes]] = {
+            name: grpc.stream_stream_rpc_method_handler(method) for name, method in self._servicer.methods().items()
+        }
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
         add = server.add_insecure_port if credentials is None else partial(_add_secure_port, server, credentials)
         port = open_port(add, addresses)
         await server.start()

@@ -1,6 +1,6 @@
 """Implements RaftService, the RPCs that a node serves to other nodes.
 
-Guarantees: with a cluster secret, a call's proof is checked before its request is parsed (UNAUTHENTICATED). Nothing but
+Guarantees: with a cluster secret, a call's proof is checked before its request is read (UNAUTHENTICATED). Nothing but
 the greeting is read until the greeting is accepted, and a refusal gives its reason (FAILED_PRECONDITION).
 Only one process of each member is accepted. A new incarnation is refused while another process of that name answers or
 keeps its stream open, because it may run on a copy of the data directory. Once it is accepted, its Exchange stream ends
@@ -14,8 +14,8 @@ Leaves to the caller: the logic of Introduce, Join and Forward, and stopping the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
@@ -25,6 +25,8 @@ from google.protobuf.message import DecodeError, Message
 from persistence.errors import Damaged, DataDirIncompatible, StorageError
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Message as CoreMessage
+from replication.http2.server import Context
+from replication.peer_channel import UNAUTHENTICATED_MAX
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity, runs_already
 from replication.peer_pump import Pump, pump_of
 from replication.peer_secret import (
@@ -37,15 +39,20 @@ from replication.peer_secret import (
     printable_name,
 )
 from replication.snapshot_receiver import SnapshotReceiver, TransferRefused
+from replication.unauthenticated import Unauthenticated, host_of
 from replication.wire import StateDigest, WireError, decode_request
 
 SERVICE: Final = "redan.raft.v1.RaftService"
 GREETING_SECONDS: Final = 10.0
-"""Timeout for a stream's first request, since a silent stream uses up one of `PeerOptions.rpcs_max`."""
+"""Timeout for a call's first request, since a silent call uses up one of `PeerOptions.rpcs_max`."""
+REFUSAL_SECONDS: Final = 0.5
+"""How long grpc.aio's server lets a refused stream write its first request; well below the caller's timeout."""
 SENDERS_MAX: Final = 128
 """How many senders' incarnations are remembered: twice the maximum number of members."""
 
 RawContext = grpc.aio.ServicerContext[bytes, bytes]
+_Handler = Callable[[bytes, RawContext], Awaitable[bytes | None]]
+"""Takes the first request of a call, and returns the response if the call is unary."""
 _Proto = TypeVar("_Proto", bound=Message)
 
 
@@ -130,6 +137,7 @@ class PeerServicer:
         self._on_defect = on_defect or _report
         self._on_refused = on_refused
         self._secret = secret
+        self._unauthenticated = Unauthenticated(_expire)
         self.bytes_received = self.messages_received = 0
         """Bytes and messages received from peers so far. Snapshots are counted by their receiver."""
         self.topics: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
@@ -165,26 +173,44 @@ class PeerServicer:
         for inbound in self._inbound.values():
             inbound.task.cancel()
 
-    def methods(self) -> dict[str, grpc.RpcMethodHandler[bytes, bytes]]:
-        """Return the handler of each method of SERVICE, by its name."""
-        methods: dict[str, grpc.RpcMethodHandler[bytes, bytes]] = {
-            "Exchange": grpc.stream_stream_rpc_method_handler(self._exchange),
-            "TransferSnapshot": grpc.stream_stream_rpc_method_handler(self._transfer_snapshot),
-            "Forward": grpc.stream_stream_rpc_method_handler(self._forward),
-            "Link": grpc.stream_stream_rpc_method_handler(self._link),
-            "Introduce": grpc.unary_unary_rpc_method_handler(self._answer_introduce),
-            "Join": grpc.unary_unary_rpc_method_handler(self._answer_join),
-            "Inspect": grpc.unary_unary_rpc_method_handler(self._answer_inspect),
-            "Challenge": grpc.unary_unary_rpc_method_handler(self._challenge),
+    def methods(self) -> dict[str, Callable[[object, RawContext], Awaitable[None]]]:
+        """Return the handler of each method of SERVICE, by its name.
+
+        All are served as streams, which look the same on the wire: grpc.aio would read a unary request before its
+        handler could check the caller.
+        """
+        handlers: dict[str, _Handler] = {
+            "Exchange": self._exchange,
+            "TransferSnapshot": self._transfer_snapshot,
+            "Forward": self._forward,
+            "Link": self._link,
+            "Introduce": self._answer_introduce,
+            "Join": self._answer_join,
+            "Inspect": self._answer_inspect,
+            "Challenge": self._challenge,
         }
         service = raft_pb2.DESCRIPTOR.services_by_name["RaftService"]
-        assert methods.keys() == set(service.methods_by_name), "every method of the service is answered"
-        return methods
+        return {one.name: partial(self._serve, handlers[one.name], one.client_streaming) for one in service.methods}
+
+    async def _serve(self, handler: _Handler, is_stream: bool, _requests: object, context: RawContext) -> None:
+        if handler == self._challenge:
+            async with self._while_unauthenticated(context):
+                raw = await _first_request(context)
+                await context.write(await self._challenge(raw, context))
+            return
+        proof = await self._require_proof(context, is_stream)
+        if compiled := _if_compiled(context):
+            await compiled.admit()
+        raw = await _first_request(context)
+        if proof is not None:
+            await context.send_initial_metadata(((PROOF_KEY, proof),))
+        if (response := await handler(raw, context)) is not None:
+            await context.write(response)
 
     # -- Exchange ------------------------------------------------------------------------------------------------------
 
-    async def _exchange(self, _requests: object, context: RawContext) -> None:
-        attached, raw = await self._begin_stream(context)
+    async def _exchange(self, raw: bytes, context: RawContext) -> None:
+        attached = await self._require_attached(context)
         introduction = await self._accepted(context, _parsed(raft_pb2.ExchangeRequest, raw))
         sender, incarnation = introduction.name, introduction.incarnation
         task = asyncio.current_task()
@@ -234,8 +260,8 @@ class PeerServicer:
 
     # -- TransferSnapshot, Forward and Link ----------------------------------------------------------------------------
 
-    async def _transfer_snapshot(self, _requests: object, context: RawContext) -> None:
-        attached, raw = await self._begin_stream(context)
+    async def _transfer_snapshot(self, raw: bytes, context: RawContext) -> None:
+        attached = await self._require_attached(context)
         request = _parsed(raft_pb2.TransferSnapshotRequest, raw)
         header = request.header if request is not None else raft_pb2.SnapshotHeader()
         await self._accepted(context, header)
@@ -252,8 +278,8 @@ class PeerServicer:
                 await context.abort(grpc.StatusCode.ABORTED, "a later transfer took its place, or the node stops")
             raise
 
-    async def _forward(self, _requests: object, context: RawContext) -> None:
-        attached, raw = await self._begin_stream(context)
+    async def _forward(self, raw: bytes, context: RawContext) -> None:
+        attached = await self._require_attached(context)
         request = _parsed(raft_pb2.ForwardRequest, raw)
         introduction = await self._accepted(context, request)
         greeting = raft_pb2.ForwardResponse(greeting=self._identity.greeting(introduction.name))
@@ -263,8 +289,8 @@ class PeerServicer:
         except RpcRefused as error:
             await context.abort(error.code, str(error))
 
-    async def _link(self, _requests: object, context: RawContext) -> None:
-        await self._begin_stream(context)
+    async def _link(self, _raw: bytes, context: RawContext) -> None:
+        await self._require_attached(context)
         if self.serve_link is None:
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"{self._identity.name} takes no links from shards")
         await self.serve_link(context)
@@ -272,14 +298,12 @@ class PeerServicer:
     # -- unary calls ---------------------------------------------------------------------------------------------------
 
     async def _answer_introduce(self, raw: bytes, context: RawContext) -> bytes:
-        await self._require_proof(context)
         request = _parsed(raft_pb2.IntroduceRequest, raw)
         if request is None:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.IntroduceRequest")
         return self._introduce(request).SerializeToString()
 
     async def _answer_join(self, raw: bytes, context: RawContext) -> bytes:
-        await self._require_proof(context)
         request = _parsed(raft_pb2.JoinRequest, raw)
         if request is None:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not a redan.raft.v1.JoinRequest")
@@ -290,7 +314,6 @@ class PeerServicer:
         return response.SerializeToString()
 
     async def _answer_inspect(self, raw: bytes, context: RawContext) -> bytes:
-        await self._require_proof(context)
         await self._require_attached(context)
         request = _parsed(raft_pb2.InspectRequest, raw) or raft_pb2.InspectRequest()
         await self._accepted(context, request)
@@ -310,38 +333,46 @@ class PeerServicer:
             if self._secret is None:
                 raise Unproven("it has a cluster secret, and this node has none")
             return raft_pb2.ChallengeResponse(
-                nonce=self._secret.challenge(request.name, request.nonce)
+                nonce=self._secret.challenge(request.name, request.nonce, host_of(context.peer()))
             ).SerializeToString()
         except Unproven as error:
-            await self._refuse_unproven(context, printable_name(request.name), error)
+            await self._refuse_unproven(context, printable_name(request.name), error, is_stream=False)
 
     # -- authentication ------------------------------------------------------------------------------------------------
 
-    async def _require_proof(self, context: RawContext) -> None:
-        """Abort the call unless the caller proves that it knows the cluster secret, and send this node's proof."""
+    async def _require_proof(self, context: RawContext, is_stream: bool) -> bytes | None:
+        """Abort the call unless the caller proves that it knows the cluster secret; return this node's proof."""
         if self._secret is None:
-            return
-        metadata = context.invocation_metadata() or ()
+            return None
         try:
-            proof = self._secret.accept(metadata)
+            return self._secret.accept(context.invocation_metadata() or ())
         except Unproven as error:
-            await self._refuse_unproven(context, named_by(metadata), error)
-        if proof is not None:
-            await context.send_initial_metadata(((PROOF_KEY, proof),))
+            await self._refuse_unproven(context, named_by(context.invocation_metadata() or ()), error, is_stream)
 
-    async def _refuse_unproven(self, context: RawContext, name: str, error: Unproven) -> NoReturn:
+    async def _refuse_unproven(self, context: RawContext, name: str, error: Unproven, is_stream: bool) -> NoReturn:
         self._on_refused(name, context.peer(), str(error))
+        if is_stream:
+            # If the refusal came while a grpc.aio caller was still writing, it would report "Internal error from Core"
+            # in place of the reason. Only the compiled server can wait for a request without taking a long one.
+            async with self._while_unauthenticated(context):
+                await (_first_request(context) if _if_compiled(context) else asyncio.sleep(REFUSAL_SECONDS))
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{self._identity.name} refuses {name}: {error}")
 
-    # -- accepting a stream --------------------------------------------------------------------------------------------
+    @asynccontextmanager
+    async def _while_unauthenticated(self, context: RawContext) -> AsyncIterator[None]:
+        """Abort the call if the block takes too long, or if newer calls need its place."""
+        timeout = asyncio.timeout(GREETING_SECONDS)
+        try:
+            async with timeout:
+                self._unauthenticated.add(timeout, host_of(context.peer()), UNAUTHENTICATED_MAX)
+                try:
+                    yield
+                finally:
+                    self._unauthenticated.discard(timeout)
+        except TimeoutError:
+            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "the caller has not authenticated in time")
 
-    async def _begin_stream(self, context: RawContext) -> tuple[Attached, bytes]:
-        """Return the handlers and a stream's first request. Abort if it is unauthenticated or comes too early."""
-        # A refusal waits for the first request, as that of a unary call does. If it came while the caller was still
-        # writing, grpc.aio would report "Internal error from Core" there in place of the reason.
-        raw = await _first_request(context)
-        await self._require_proof(context)
-        return await self._require_attached(context), raw
+    # -- accepting a stream --------------------------------------------------------------------------------------------
 
     async def _require_attached(self, context: RawContext) -> Attached:
         if self._attached is None or self._is_stopping:
@@ -426,6 +457,15 @@ class _ServedForward:
             return None if response is None else response.SerializeToString()
 
         return pump_of(self._context, on_message, next_message)
+
+
+def _if_compiled(context: object) -> Context | None:
+    return context if isinstance(context, Context) else None
+
+
+def _expire(timeout: asyncio.Timeout) -> None:
+    if not timeout.expired():
+        timeout.reschedule(0)
 
 
 async def _first_request(context: RawContext) -> bytes:

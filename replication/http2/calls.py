@@ -48,6 +48,7 @@ class Stream(Protocol):
     is_closed: bool
     is_sending: bool
     error_code: int
+    message_bytes_max: int
 
     def headers(self) -> list[tuple[bytes, bytes]]:
         """Return the headers and trailers that have arrived."""

@@ -52,6 +52,7 @@ cdef extern from "engine.h" nogil:
     void engine_wake_for_news(CEngine*)
 
     CConnection* connection_open(CEngine*, void*, int, SSL_CTX*, const char*, int32_t, int)
+    void connection_open_window(CConnection*, int32_t)
     void connection_close(CConnection*)
     ConnectionState connection_state(CConnection*)
     CStream* connection_accept(CConnection*)
@@ -225,6 +226,11 @@ cdef class Connection:
         """Whether it is open, and the other side has answered with its HTTP/2 settings."""
         return self._connection != NULL and connection_state(self._connection).has_settings
 
+    def open_window(self, int32_t window_bytes) -> None:
+        """On a server: let the client send more than 64 KiB ahead."""
+        if self._connection != NULL:
+            connection_open_window(self._connection, window_bytes)
+
     def request(self, tuple headers not None) -> Stream | None:
         """Begin a call; return None if the connection takes no more."""
         cdef nghttp2_nv[FIELDS_MAX] fields
@@ -257,7 +263,7 @@ cdef class Connection:
 
     cdef Stream _adopt(self, CStream* claimed):
         cdef Stream stream = Stream.__new__(Stream)
-        stream._stream, stream._message_bytes_max = claimed, self._message_bytes_max
+        stream._stream, stream.message_bytes_max = claimed, self._message_bytes_max
         self._streams += (stream,)
         return stream
 
@@ -310,7 +316,7 @@ cdef class Stream:
     cdef tuple _trailers
     cdef nghttp2_nv[FIELDS_MAX] _trailer_fields
 
-    cdef Py_ssize_t _message_bytes_max
+    cdef public Py_ssize_t message_bytes_max
     cdef uint8_t[PREFIX_BYTES] _prefix
     cdef Py_ssize_t _prefix_size
     cdef bytes _incoming
@@ -361,7 +367,7 @@ cdef class Stream:
                 return None
             size = <Py_ssize_t>prefix[1] << 24 | prefix[2] << 16 | prefix[3] << 8 | prefix[4]
             # Nodes do not compress.
-            if prefix[0] or size > self._message_bytes_max:
+            if prefix[0] or size > self.message_bytes_max:
                 self._is_unreadable, self.is_input_ended = True, False
                 self._reset(NGHTTP2_INTERNAL_ERROR if prefix[0] else NGHTTP2_ENHANCE_YOUR_CALM)
                 return None
@@ -379,7 +385,7 @@ cdef class Stream:
     def write(self, bytes message not None) -> None:
         """Send a message, at once as far as the socket and the peer's window allow. Hot path."""
         assert not self.is_sending, "one message at a time"
-        if not self._is_open() or PyBytes_GET_SIZE(message) > self._message_bytes_max:
+        if not self._is_open() or PyBytes_GET_SIZE(message) > self.message_bytes_max:
             self.is_sending = True
             self._reset(NGHTTP2_ENHANCE_YOUR_CALM)
         elif not stream_write(self._stream, PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message)):

@@ -585,6 +585,11 @@ static void free_connection(Connection *connection) {
     free(connection);
 }
 
+/* The connection's window is larger than a stream's, so that a stream that is not read leaves room for a probe. */
+static bool open_window(Connection *connection, int32_t window_bytes) {
+    return !nghttp2_session_set_local_window_size(connection->session, NGHTTP2_FLAG_NONE, 0, 2 * window_bytes);
+}
+
 static bool begin_session(Connection *connection, int32_t window_bytes) {
     Engine *engine = connection->engine;
     nghttp2_session **session = &connection->session;
@@ -596,9 +601,9 @@ static bool begin_session(Connection *connection, int32_t window_bytes) {
     int error = connection->host ? nghttp2_session_client_new2(session, engine->callbacks, connection, engine->option)
                                  : nghttp2_session_server_new2(session, engine->callbacks, connection, engine->option);
     if (error) *session = NULL;
-    /* The connection's window is larger, so that a stream that is not read leaves room for a probe. */
+    /* A server keeps HTTP/2's initial 64 KiB for the whole connection until `connection_open_window`. */
     return !error && !nghttp2_submit_settings(*session, NGHTTP2_FLAG_NONE, settings, 3) &&
-           !nghttp2_session_set_local_window_size(*session, NGHTTP2_FLAG_NONE, 0, 2 * window_bytes);
+           (connection->host == NULL || open_window(connection, window_bytes));
 }
 
 /* Take over a connected non-blocking socket. `tls` may be NULL. On failure close the socket and return NULL. */
@@ -632,6 +637,14 @@ static Connection *connection_open(
     }
     pthread_mutex_unlock(&engine->lock);
     return connection;
+}
+
+/* Let a client that has authenticated send at full speed. */
+static void connection_open_window(Connection *connection, int32_t window_bytes) {
+    pthread_mutex_lock(&connection->engine->lock);
+    if (!open_window(connection, window_bytes)) fail(connection, OUT_OF_MEMORY);
+    flush(connection);
+    unlock_and_wake(connection->engine);
 }
 
 /* Close the socket. Claimed streams are detached, and their input can still be read. */

@@ -6,7 +6,9 @@ Messages are bytes. Deadlines are left to the clients, which reset their calls.
 Guarantees: connections and running calls are bounded. With TLS the PEM files are read again for each connection; while
 they cannot be used, the previous ones stay in force. Where TLS is optional, a connection's first byte says whether it
 has TLS. At ``stop``, running calls get a grace period.
-Leaves to the caller: resolving the addresses to listen on, and the handlers.
+Until a handler admits one of its calls, a connection has a window of 64 KiB and a deadline, and gives way to new ones
+(replication/unauthenticated). A call that is not admitted takes only short messages, and does not count as running.
+Leaves to the caller: resolving the addresses to listen on, the handlers, and ending the calls that they do not admit.
 Reference: gRPC over HTTP/2.
 """
 
@@ -14,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NoReturn
@@ -25,7 +27,6 @@ import grpc
 from replication.http2.calls import (
     CONTENT_TYPE,
     CallSide,
-    Limits,
     Metadata,
     Stream,
     compiled,
@@ -34,10 +35,14 @@ from replication.http2.calls import (
     tls_context,
 )
 from replication.http2.connecting import host_and_port
+from replication.peer_channel import UNAUTHENTICATED_MAX, PeerOptions
 from replication.peer_pems import PeerTls, check_pems
+from replication.unauthenticated import Unauthenticated
 
 BACKLOG: Final = 1024
 ACCEPT_AGAIN_SECONDS: Final = 0.1
+UNAUTHENTICATED_MESSAGE_BYTES_MAX: Final = 4096
+"""A challenge has about 100 bytes, and a greeting a few hundred."""
 TLS_HANDSHAKE: Final = b"\x16"
 """The first byte from a TLS client. HTTP/2 in plain text begins with "PRI"."""
 DETAILS_CHARACTERS_MAX: Final = 600
@@ -50,21 +55,27 @@ class Server:
     """Listens, and runs calls."""
 
     def __init__(
-        self, methods: Mapping[str, Any], limits: Limits, tls: PeerTls | None, *, calls_max: int, connections_max: int
+        self, methods: Mapping[str, Callable[[None, Any], Awaitable[None]]], options: PeerOptions, tls: PeerTls | None
     ) -> None:
-        # methods: the grpc.RpcMethodHandler of each path, either unary or with a stream in each direction.
+        # methods: the handler of each path, which reads and writes through its context.
         self._methods = methods
-        self._limits = limits
+        self._limits = options.limits
         self._tls = tls
         self._context: object | None = None
-        self._calls_max = calls_max
-        self._connections_max = connections_max
+        self._calls_max = options.rpcs_max
+        self._connections_max = options.connections_max
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
-        self._arriving: set[asyncio.Task[None]] = set()
+        self._arriving: set[asyncio.Task[object]] = set()
         """A task for each accepted connection that waits for its first byte or for the PEM files."""
         self._connections: set[Any] = set()
+        self._authenticated: set[Any] = set()
+        self._unauthenticated: Unauthenticated[Callable[[], object]] = Unauthenticated(
+            lambda close: close(), options.greeting_seconds_max
+        )
+        """The method that ends each other connection, or its task in ``_arriving``."""
         self._calls: set[asyncio.Task[None]] = set()
+        self._admitted: set[Context] = set()
 
     async def start(self, addresses: Sequence[str]) -> int:
         """Listen on addresses (host:port), all with one port, and return it. Raise OSError."""
@@ -121,65 +132,83 @@ class Server:
             self._loop.remove_reader(listener.fileno())
             self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen, listener)
             return
-        if len(self._connections) + len(self._arriving) >= self._connections_max:
+        if len(self._authenticated) >= self._connections_max:
             connected.close()
         elif self._tls is None:
             self._serve(connected, address, None)
         else:
-            task = self._loop.create_task(self._serve_with_tls(connected, address, self._tls))
+            task = self._loop.create_task(self._context_for(connected, self._tls))
             self._arriving.add(task)
             task.add_done_callback(self._arriving.discard)
-            task.add_done_callback(lambda _task: connected.close())
+            self._add_unauthenticated(task.cancel, address)
+            task.add_done_callback(partial(self._arrived, connected, address))
 
-    async def _serve_with_tls(self, connected: socket.socket, address: tuple[str, int], tls: PeerTls) -> None:
+    def _add_unauthenticated(self, close: Callable[[], object], address: tuple[str, int]) -> None:
+        room = min(UNAUTHENTICATED_MAX, self._connections_max - len(self._authenticated))
+        self._unauthenticated.add(close, address[0], room)
+
+    async def _context_for(self, connected: socket.socket, tls: PeerTls) -> object | None:
+        """Return the TLS context of a new connection; None if it may and does use plain text. Raise OSError."""
         if tls.is_optional:
-            try:
-                async with asyncio.timeout(self._limits.keepalive_seconds):
-                    first = await _first_byte(connected)
-            except OSError:
-                return
-            if first != TLS_HANDSHAKE:
-                self._serve(connected, address, None)
-                return
+            async with asyncio.timeout(self._limits.keepalive_seconds):
+                if await _first_byte(connected) != TLS_HANDSHAKE:
+                    return None
         with suppress(OSError):
             self._context = await asyncio.to_thread(tls_context, tls)
-        self._serve(connected, address, self._context)
+        return self._context
+
+    def _arrived(self, connected: socket.socket, address: tuple[str, int], task: asyncio.Task[object]) -> None:
+        self._unauthenticated.discard(task.cancel)
+        with connected, suppress(OSError, asyncio.CancelledError):
+            tls = task.result()
+            if self._listeners:
+                self._serve(connected, address, tls)
 
     def _serve(self, connected: socket.socket, address: tuple[str, int], tls: object | None) -> None:
         with connected, suppress(OSError):
             connected.setblocking(False)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection = compiled.Connection(connected, tls, None, self._limits)
-            connection.on_call = partial(self._begin, _peer_of(address))
-            connection.on_closed = partial(self._connections.discard, connection)
+            connection.on_call = partial(self._begin, connection, _peer_of(address))
+            connection.on_closed = partial(self._closed, connection)
             self._connections.add(connection)
+            self._add_unauthenticated(connection.close, address)
+
+    def _closed(self, connection: Any) -> None:
+        self._connections.discard(connection)
+        self._authenticated.discard(connection)
+        self._unauthenticated.discard(connection.close)
 
     # -- calls
 
-    def _begin(self, peer: str, stream: Stream) -> None:
-        context = Context(stream, peer)
+    def _begin(self, connection: Any, peer: str, stream: Stream) -> None:
+        stream.message_bytes_max = UNAUTHENTICATED_MESSAGE_BYTES_MAX
+        context = Context(stream, peer, partial(self._admit, connection))
         path = str(dict(context.invocation_metadata()).get(":path"))
         if not self._listeners:
             context.finish(grpc.StatusCode.UNAVAILABLE, "the server stops")
         elif path not in self._methods:
             context.finish(grpc.StatusCode.UNIMPLEMENTED, "the method is not known")
-        elif len(self._calls) >= self._calls_max:
-            context.finish(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls are running")
         else:
             task = context.task = self._loop.create_task(self._run(path, context))
             self._calls.add(task)
             task.add_done_callback(self._calls.discard)
 
+    def _admit(self, connection: Any, context: Context) -> bool:
+        if len(self._admitted) >= self._calls_max:
+            return False
+        self._admitted.add(context)
+        context.stream.message_bytes_max = self._limits.message_bytes_max
+        if connection in self._connections and connection not in self._authenticated:
+            self._authenticated.add(connection)
+            self._unauthenticated.discard(connection.close)
+            connection.open_window(self._limits.window_bytes)
+        return True
+
     async def _run(self, path: str, context: Context) -> None:
         """Run the handler of a call, and end the call in any case."""
-        method = self._methods[path]
         try:
-            if method.request_streaming:
-                await method.stream_stream(None, context)
-            elif isinstance(request := await context.read(), bytes):
-                await context.write(await method.unary_unary(request, context))
-            else:
-                context.finish(grpc.StatusCode.INTERNAL, "the call has no request")
+            await self._methods[path](None, context)
             context.finish(grpc.StatusCode.OK)
         except grpc.aio.BaseError:
             pass  # the call was aborted, or the client has gone
@@ -187,6 +216,7 @@ class Server:
             context.finish(grpc.StatusCode.UNKNOWN, f"unexpected {type(error).__name__}")
             self._loop.call_exception_handler({"message": f"{path} failed", "exception": error})
         finally:
+            self._admitted.discard(context)
             context.finish(grpc.StatusCode.CANCELLED)
 
 
@@ -195,12 +225,13 @@ class Context(CallSide):
 
     stream: Stream
 
-    def __init__(self, stream: Stream, peer: str) -> None:
+    def __init__(self, stream: Stream, peer: str, admit: Callable[[Context], bool]) -> None:
         super().__init__()
         self.stream = stream
         self.task: asyncio.Task[None] | None = None
         """The handler's, until the call is over."""
         self._peer = peer
+        self._admit = admit
         self._has_responded = False
         self._is_finished = False
         stream.on_news = self._news
@@ -215,6 +246,11 @@ class Context(CallSide):
     def is_over(self) -> bool:
         """Whether the call has its status, or the client has gone."""
         return self._is_finished or self.stream.is_closed
+
+    async def admit(self) -> None:
+        """Lift the limits of an unauthenticated caller, before the first read. Raises AbortError."""
+        if not self._admit(self):
+            await self.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls are running")
 
     def peer(self) -> str:
         """Return the client's address in gRPC's notation, such as `ipv4:127.0.0.1:5000`."""

@@ -377,7 +377,9 @@ async def test_connections_to_the_port_for_nodes_are_bounded(tmp_path: Path) -> 
         for _ in range(3):
             callers.append(await asyncio.open_connection("127.0.0.1", port))
             greeting = await asyncio.wait_for(callers[-1][0].read(1), 10)
-            assert bool(greeting) == (len(callers) < 3)
+            assert bool(greeting) == (len(callers) < 3 or n1.is_compiled)
+        if n1.is_compiled:
+            assert len(server._server._connections) == 2, "the new connection has taken the place of another"
         for _, writer in callers:
             writer.close()
         await server.stop()
