@@ -11,7 +11,7 @@ the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
-be buffered.
+be buffered. Before the client has authenticated, one queued slice pauses reading.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from typing import Final, cast
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import RequestError
 from kvservice.gateway.lingering_close import linger
+from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
 from kvservice.gateway.unsent import Unsent
@@ -91,13 +92,21 @@ class Connection(Session, asyncio.Protocol):
     routing = Routing.RELAYED
 
     def __init__(
-        self, connections: Connections, limits: Limits, loop: asyncio.AbstractEventLoop, outbox: Outbox
+        self,
+        connections: Connections,
+        limits: Limits,
+        loop: asyncio.AbstractEventLoop,
+        outbox: Outbox,
+        logins: Logins | None = None,
     ) -> None:
         super().__init__(connections.next_session_id(), "", "", loop.time())
         connections.this_node.rights.begin(self)
         self._connections = connections
         self._loop = loop
         self._limits = limits
+        self._logins = logins
+        """None once the client has authenticated."""
+        self._unauthenticated_bytes = 0
         self._parser = Parser(limits)
         self._transport: asyncio.Transport | None = None
         self._unread = memoryview(b"")
@@ -148,6 +157,17 @@ class Connection(Session, asyncio.Protocol):
                 keep_alive(sock, self._connections.config.tcp_keepalive)
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._connections.this_node.sessions[self.id] = self
+        self._track_login(0)
+
+    def _track_login(self, received_bytes: int) -> None:
+        if self._logins is None:
+            return
+        if self.authenticated or self._transport is None:
+            self._logins.discard(self)
+            self._logins = None
+        else:
+            self._unauthenticated_bytes += received_bytes
+            self._logins.update(self, self._unauthenticated_bytes)
 
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
@@ -161,6 +181,7 @@ class Connection(Session, asyncio.Protocol):
         """Unregister the session and release its buffers."""
         self._enter(Phase.CLOSED)
         self._transport = None
+        self._track_login(0)
         if self._lingering is not None:
             linger(self._loop, self._lingering)
             self._lingering = None
@@ -190,6 +211,8 @@ class Connection(Session, asyncio.Protocol):
             self._unread = memoryview(data)
             self._pause_reading()
             self._read_slice()
+        if self._logins is not None:
+            self._track_login(size)
 
     def _submit(self, parsed: Parsed) -> None:
         """Submit the commands of some input. Hot path."""
@@ -202,7 +225,7 @@ class Connection(Session, asyncio.Protocol):
         if parsed.error is not None:
             # The valid commands before the error were submitted above, and are answered first.
             self._reject_input(parsed.error)
-        elif self.pending > PENDING_MAX or len(self.backlog) > BACKLOG_MAX:
+        elif self.pending > PENDING_MAX or len(self.backlog) > (BACKLOG_MAX if self.authenticated else 0):
             # Backpressure: the client sends faster than its commands complete.
             self._pause_reading()
 
@@ -605,7 +628,7 @@ class Connection(Session, asyncio.Protocol):
         return (
             self._phase is OPEN
             and self.pending <= PENDING_MAX // 2
-            and len(self.backlog) <= BACKLOG_MAX // 2
+            and len(self.backlog) <= (BACKLOG_MAX // 2 if self.authenticated else 0)
             and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
             and self._transport is not None
             and not self._transport.is_closing()

@@ -1,8 +1,9 @@
 """Accepts RESP connections, and enforces the client limit and the idle timeout.
 
 Guarantees: there are at most ``maxclients`` sessions, or fewer if the open-file limit requires it. A client over the
-limit gets Redis's error and is disconnected. On shard 0 the cluster ports are bound at the start, but listen only once
-the cluster is prepared for shards. So they can be configured in advance, and preparing needs no restart.
+limit takes the place of one that has not authenticated (gateway/logins), or else gets Redis's error and is
+disconnected. On shard 0 the cluster ports are bound at the start, but listen only once the cluster is prepared for
+shards. So they can be configured in advance, and preparing needs no restart.
 Leaves to the caller: everything after the accept (gateway/connection).
 """
 
@@ -21,6 +22,7 @@ from kvservice.gateway import gate
 from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.lingering_close import linger
+from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
@@ -70,6 +72,7 @@ class Listener:
         self.addresses: dict[str, HostPort] = {}
         """Of the optional ports that are configured: resp_tls, sentinel, cluster and cluster_tls."""
         self._limits = Limits()
+        self._logins = Logins()
         self._outbox = Outbox(loop.call_soon)
         self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
         self._sockets: dict[socket.socket, type[Connection]] = {}
@@ -275,10 +278,10 @@ class Listener:
 
     def _accept(self, kind: type[Connection]) -> asyncio.Protocol:
         connections = self._connections
-        if len(self._sessions) >= self._clients_max:
+        if len(self._sessions) >= self._clients_max and not self._logins.make_room():
             connections.stats.rejected_connections += 1
             return Refusal()
-        return kind(connections, self._limits, self._loop, self._outbox)
+        return kind(connections, self._limits, self._loop, self._outbox, self._logins)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config = self._connections.config
