@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 import uvicorn
@@ -27,7 +28,7 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from kvservice.node.health import NodeHealth
@@ -36,10 +37,17 @@ from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
+from replication.unauthenticated import of_busiest_host
 
 BACKLOG: Final = 128  # enough for probes and a scraper or two; the kernel refuses the rest
 CONNECTIONS_MAX: Final = 64
-"""A connection beyond this evicts an idle one, or else the one that has waited longest, so probes get through."""
+"""Connections that have authenticated. One more evicts an idle one, or else the one that has waited longest."""
+SPARE_CONNECTIONS: Final = 8
+"""Other connections have these and the unused places, and evict only each other. So probes always get through."""
+PIPELINED_BYTES_MAX: Final = 64 * 1024
+"""Unparsed input of a connection that has not authenticated, beyond one read. uvicorn reads more for each request."""
+HEADERS_MAX: Final = 200
+"""A parsed header takes far more memory than its bytes. Common proxies allow 100."""
 CALL_SECONDS: Final = 30.0
 """A connection is closed if it does not complete a request and its response within this time."""
 IDLE_SECONDS: Final = 660
@@ -50,6 +58,8 @@ DATE_SECONDS: Final = 1.0
 SAMPLES_A_SLICE: Final = 64  # the library takes 7 us per line, so a slice takes half a millisecond
 ABORT: Final = "abort"
 """Key in the ``state`` of a request's ASGI scope; its value is a function that aborts the connection."""
+AUTHENTICATED: Final = "authenticated"
+"""Likewise; the function reports that the request has valid credentials."""
 
 _log = Log("admin")
 
@@ -180,6 +190,9 @@ class _OneFamily(Collector):
 class Caller(H11Protocol):
     """A connection to the admin port."""
 
+    is_authenticated = False
+    """Whether any of its requests has had valid credentials."""
+    is_evicted = False
     since_s = 0.0
     """The event loop time of the connect, of the start of the current request, or else of the last response."""
     without_certificate: ASGIApp | None = None
@@ -191,18 +204,71 @@ class Caller(H11Protocol):
         return self.timeout_keep_alive_task is not None and not self.transport.get_write_buffer_size()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Accept the connection. If that exceeds CONNECTIONS_MAX, evict another."""
+        """Accept the connection. If the port is full, evict another that has not authenticated."""
         super().connection_made(transport)
-        self.app_state = {**self.app_state, ABORT: transport.abort}
+        self.app_state = {**self.app_state, ABORT: transport.abort, AUTHENTICATED: self._authenticated}
         if self.without_certificate is not None and not transport.get_extra_info("peercert"):
             self.app = self.without_certificate
         self.since_s = self.loop.time()
-        callers = [one for one in self.connections if isinstance(one, Caller) and not one.transport.is_closing()]
-        if len(callers) > CONNECTIONS_MAX:
-            min(callers, key=lambda caller: (not caller.is_idle, caller.since_s)).transport.abort()
+        self._requests: set[asyncio.Timeout] = set()
+        self.app = partial(self._serve, self.app)
+        others = self._others()
+        if len(others) >= CONNECTIONS_MAX + SPARE_CONNECTIONS:
+            unknown = (one for one in others if not one.is_authenticated)
+            of_busiest_host(unknown, lambda one: one.client[0] if one.client else "").evict()
+
+    def _authenticated(self) -> None:
+        if not self.is_authenticated:
+            self.is_authenticated = True
+            known = [one for one in self._others() if one.is_authenticated]
+            if len(known) >= CONNECTIONS_MAX:
+                known[0].evict()
+
+    def evict(self) -> None:
+        """Close the connection at once."""
+        self.is_evicted = True
+        self.transport.abort()
+
+    def _others(self) -> list["Caller"]:
+        """Return the other connections, in the order of eviction."""
+        # Closing ones count too: they wait for their client to read the response, or to end the TLS session.
+        callers = (one for one in self.connections if isinstance(one, Caller) and not one.is_evicted)
+        return sorted((one for one in callers if one is not self), key=lambda one: (not one.is_idle, one.since_s))
+
+    async def _serve(self, application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        if self not in self.connections:
+            return
+        if len(scope["headers"]) > HEADERS_MAX:
+            application = PlainTextResponse("too many headers\n", 431, {"connection": "close"})
+        timeout = asyncio.timeout(None)
+        try:
+            async with timeout:
+                self._requests.add(timeout)
+                await application(scope, receive, send)
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+        finally:
+            self._requests.discard(timeout)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End an unauthenticated request too, or a caller could pile them up by reconnecting."""
+        super().connection_lost(exc)
+        # Break the reference cycles, so that the buffers are freed without the garbage collector.
+        self.app, self.app_state = None, {}
+        self._unset_keepalive_if_required()
+        if self.cycle is not None:
+            self.cycle.on_response = lambda: None
+            self.scope["state"][AUTHENTICATED] = lambda: None
+        if not self.is_authenticated:
+            for timeout in self._requests:
+                timeout.reschedule(0)
 
     def data_received(self, data: bytes) -> None:
         """Start the timeout of a request at its first byte."""
+        if not self.is_authenticated and len(self.conn.trailing_data[0]) > PIPELINED_BYTES_MAX:
+            self.transport.abort()
+            return
         if self.is_idle:
             self.since_s = self.loop.time()
         super().data_received(data)

@@ -1,8 +1,8 @@
 """Accepts connections on a TLS port and runs their handshakes.
 
 Guarantees: pending handshakes are bounded in number and duration, so silent clients cannot exhaust the node's file
-descriptors. At the limit the oldest one is dropped. Only one handshake starts per event-loop turn: a signature takes up
-to a few milliseconds, and a thousand in one turn would cost the leader its leadership.
+descriptors. At the limit one is dropped (replication/unauthenticated). Only one handshake starts per event-loop turn: a
+signature takes up to a few milliseconds, and a thousand in one turn would cost the leader its leadership.
 Leaves to the caller: the certificates (security/client_tls), and the connection once it is established.
 """
 
@@ -14,7 +14,14 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from replication.unauthenticated import Unauthenticated
+
 HANDSHAKE_SECONDS: Final = 20.0
+STARTED_MAX: Final = 1024
+"""Handshakes for which OpenSSL holds buffers. A silent connection has none."""
+BURST_SECONDS: Final = 3.0
+"""At that limit, the busiest host's further handshakes wait this long before they displace its earlier ones. A client
+that opens thousands of connections at once finishes those meanwhile."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 
 
@@ -33,8 +40,8 @@ class Handshakes:
         self._room = room
         self._on_failed = on_failed
         self._accepting: list[asyncio.Task[None]] = []
-        self._unfinished: dict[asyncio.Task[None], None] = {}
-        """The oldest first."""
+        self._unfinished: Unauthenticated[asyncio.Task[None]] = Unauthenticated(asyncio.Task.cancel)
+        self._started: Unauthenticated[asyncio.Task[None]] = Unauthenticated(asyncio.Task.cancel)
         self._turn = asyncio.Lock()
 
     def __len__(self) -> int:
@@ -66,13 +73,23 @@ class Handshakes:
                     # Out of descriptors, or the client is gone. The other clients wait in the kernel's backlog.
                     await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
                     continue
-                while self._unfinished and len(self._unfinished) >= self._room():
-                    oldest = next(iter(self._unfinished))
-                    del self._unfinished[oldest]
-                    oldest.cancel()
                 task = asyncio.create_task(self._finish(connected, address[0]))
-                self._unfinished[task] = None
-                task.add_done_callback(lambda done: self._unfinished.pop(done, None))
+                self._unfinished.add(task, address[0], self._room())
+                task.add_done_callback(self._unfinished.discard)
+                task.add_done_callback(self._started.discard)
+
+    async def _wait_to_start(self, host: str) -> None:
+        await self._next_turn()
+        if len(self._started) >= STARTED_MAX and host == self._started.busiest_host:
+            await asyncio.sleep(BURST_SECONDS)
+            await self._next_turn()
+        task = asyncio.current_task()
+        assert task is not None
+        self._started.add(task, host, STARTED_MAX)
+
+    async def _next_turn(self) -> None:
+        async with self._turn:
+            await asyncio.sleep(0)
 
     async def _finish(self, connected: socket.socket, host: str) -> None:
         is_taken = False
@@ -83,8 +100,7 @@ class Handshakes:
                 await _ready(connected)
                 if not connected.recv(1, socket.MSG_PEEK):
                     return  # a load balancer's TCP health check
-                async with self._turn:
-                    await asyncio.sleep(0)
+                await self._wait_to_start(host)
                 await self._secure(connected)
             is_taken = True
         except OSError as error:

@@ -22,6 +22,7 @@ from starlette.requests import Request
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, WrongPassword
 from kvservice.grpc.callers import authenticated, await_new_password
+from kvservice.http.admin import AUTHENTICATED
 from kvservice.http.api.errors import HttpError
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
@@ -91,6 +92,7 @@ async def user_of(request: Request, replica: Replica) -> bytes:
             "Set requirepass, or sign in as a user who has a password."
         )
         raise HttpError(403, "DENIED", text)
+    request.scope["state"][AUTHENTICATED]()
     return name
 
 

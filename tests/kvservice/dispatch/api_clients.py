@@ -13,8 +13,8 @@ import msgspec
 from kvservice.cluster.members import Addresses, Members
 from kvservice.grpc.convert import to_value
 from kvservice.grpc.server import ApiServer
+from kvservice.http.admin import ABORT, AUTHENTICATED
 from kvservice.http.api.application import WebApplication
-from kvservice.http.api.sending import ABORT
 from kvservice.http.api.values import reply_to_json
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.kvservice.fake_node import Bench
@@ -41,7 +41,7 @@ class ApiClients:
         application = WebApplication(bench.connections, None, self._server.gate)
 
         async def served(scope, receive, send) -> None:
-            await application(scope | {"state": {ABORT: lambda: None}}, receive, send)
+            await application(scope | {"state": {ABORT: lambda: None, AUTHENTICATED: lambda: None}}, receive, send)
 
         self._http = httpx.AsyncClient(transport=httpx.ASGITransport(served), base_url="http://127.0.0.1")
 

@@ -174,9 +174,27 @@ async def test_an_idle_connection_stays_open_for_longer_than_a_proxy_keeps_it(
 async def test_idle_connections_are_evicted_before_one_with_a_request(plane: AdminPlane) -> None:
     callers = [await asyncio.open_connection(*plane.address[:2])]
     callers[0][1].write(b"GET")
-    for _ in range(CONNECTIONS_MAX + 5):
+    for _ in range(CONNECTIONS_MAX + admin.SPARE_CONNECTIONS + 5):
         callers.append(await asyncio.open_connection(*plane.address[:2]))
         await probe(*callers[-1])
     await probe(*callers[0], b"GET")
     for _, writer in callers:
         writer.close()
+
+
+async def test_an_unauthenticated_request_ends_with_its_connection(health: Health) -> None:
+    running = []
+
+    async def wait_forever(*_arguments: object) -> None:
+        running.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    plane = AdminPlane(HostPort("127.0.0.1", 0), CollectorRegistry(), health, wait_forever)
+    await plane.start()
+    _, writer = await asyncio.open_connection(*plane.address[:2])
+    writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    await until(lambda: running)
+    writer.close()
+    await until(running[0].done)
+    assert running[0].exception() is None
+    await plane.stop()

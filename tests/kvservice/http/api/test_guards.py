@@ -152,7 +152,8 @@ def test_callers_behind_a_proxy_need_a_password_even_without_protected_mode(http
 
 
 async def user_from(host, replica, *headers):
-    return await guards.user_of(Request({"type": "http", "client": (host, 1), "headers": headers}), replica)
+    scope = {"type": "http", "client": (host, 1), "headers": headers, "state": {guards.AUTHENTICATED: lambda: None}}
+    return await guards.user_of(Request(scope), replica)
 
 
 def replica_with(refusal=None, **settings):
