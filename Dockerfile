@@ -1,6 +1,8 @@
 # syntax=docker/dockerfile:1
 # Build: docker build -t redan .
-# Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data -e REDAN_REQUIREPASS=… redan
+# Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data \
+#            -e REDAN_REQUIREPASS=… -e REDAN_CLUSTER_SECRET=… redan
+# Without the cluster secret (16 characters or more), any container on the same network can join and read all keys.
 # Three nodes and Prometheus: compose.yaml. With TLS and users: compose/tls.yaml, compose/users.yaml.
 #
 # The first stage has the compiler, pip and the sources, the second only what runs. Nothing is written outside /data.

@@ -28,6 +28,7 @@ from kvservice.errors import RedanError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
 from kvservice.security.certificates import peer_tls
+from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 from kvservice.sockets.listening import grpc_addresses
@@ -57,6 +58,10 @@ REFUSED_NAMES_MAX: Final = 128
 REFUSED_LINES_MAX: Final = 128
 """Log lines about refused callers per REFUSED_SECONDS, so that a caller who invents names cannot fill the disk."""
 REFUSED_SECONDS: Final = 60.0
+OPEN_PORT_ADVICE: Final = (
+    "Anyone who can reach the peer port can join, and then read and change all keys without a password. "
+    "Set cluster_secret or peer TLS, or bind peer_addr to 127.0.0.1 on a single node."
+)
 
 log = Log("peers")
 
@@ -95,6 +100,8 @@ class PeerPlane:
         self._receiver: SnapshotReceiver | None = None
         self._repair_receiver: SnapshotReceiver | None = None
         self._snapshots_sent = 0
+        self.is_open = False
+        """Whether the port listens beyond loopback with neither a cluster secret nor TLS."""
         self.first = Configuration(())
         """The initial configuration from the settings, which is sent to the other founders."""
         self.on_met: Callable[[Introduction], None] = lambda _introduction: None
@@ -152,9 +159,13 @@ class PeerPlane:
         """Bind the peer port and answer Introduce. ``ports`` are the bound client ports. Raises OSError."""
         # Advertise before the first request can arrive, and again once the kernel has chosen the port.
         self._advertise(ports)
-        await self._server.start(await grpc_addresses("peer_addr", self._config.peer_addr))
+        addresses = await grpc_addresses("peer_addr", self._config.peer_addr)
+        await self._server.start(addresses)
         self._advertise(ports)
         log.info(Event.LISTENING, plane="peer", address=self._server.address)
+        self.is_open = not (self._config.cluster_secret or peer_tls(self._config) or all(map(is_loopback, addresses)))
+        if self.is_open:
+            log.warning(Event.PEER_PORT_OPEN, address=self._server.address, text=OPEN_PORT_ADVICE)
 
     def _advertise(self, ports: ClientPorts) -> None:
         """Compute the addresses that this node advertises."""

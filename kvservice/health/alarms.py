@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from kvservice.cluster.cluster_meta import recovery_point
+from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
 from kvservice.health.answers import Alarm, Level
 from kvservice.health.facts import Facts, MemberFacts
@@ -67,6 +68,7 @@ KINDS: Final = {
     "client_certificate": Kind(0, "a-certificate-ends", "The certificate for clients expires within 30 days."),
     "peer_certificate": Kind(0, "a-certificate-ends", "The peer certificate expires within 30 days."),
     "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
+    "peer_port_open": Kind(0, "the-peer-port-is-open", "Other machines can join without a cluster secret or TLS."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
     "shard_unreachable": Kind(8, "a-shard-is-unreachable", "Another shard has no leader, or cannot be reached."),
     "outbox": Kind(0, "slots-do-not-move", "Slots have been on their way to another shard for 10 s."),
@@ -117,6 +119,8 @@ def causes(facts: Facts) -> Iterator[Alarm]:
             yield _oversized(name, report)
         if report.rotating:
             yield _rotation(name, report.rotating)
+        if report.is_peer_port_open:
+            yield _alarm("peer_port_open", name, f"The peer port of {name} is open to anyone", OPEN_PORT_ADVICE)
 
 
 def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: Level = "attention") -> Alarm:

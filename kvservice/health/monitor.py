@@ -84,6 +84,7 @@ class Vitals:
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)
         self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
+        self._reporter.is_peer_port_open = lambda: peers.is_open
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
         self._samples = Samples(time())

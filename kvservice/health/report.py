@@ -54,6 +54,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """Expiry times in seconds since the epoch, by purpose: clients or peers."""
     rotating: list[str] = []
     """The names of the settings that admit more callers while a credential is being changed."""
+    is_peer_port_open: bool = False
+    """Whether it listens beyond loopback with neither a cluster secret nor TLS."""
     sync_ms: int = 0
     """The longest recent sync of the log. This field and the next two are 0 if there was no notable delay."""
     stall_ms: int = 0

@@ -62,6 +62,7 @@ class Reporter:
     """Builds the status reports of one node."""
 
     def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
+        self.is_peer_port_open: Callable[[], bool] = bool
         self.repair_obstacle: Callable[[], str] = str
         self._disk: DiskSpace | None = None
         self._certificate_ends: dict[str, int] = {}
@@ -114,6 +115,7 @@ class Reporter:
             databases=config.databases,
             certificate_ends=self._certificate_ends,
             rotating=config.rotating,
+            is_peer_port_open=self.is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
             command_ms=self._longest_command_ms(),

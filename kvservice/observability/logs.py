@@ -174,6 +174,10 @@ class Event(StrEnum):
         "This node sent a snapshot to a node that was far behind, or that is being repaired.",
     )
     SNAPSHOT_NOT_SENT = "snapshot_not_sent", "A snapshot transfer failed, and will be retried."
+    PEER_PORT_OPEN = (
+        "peer_port_open",
+        "The peer port listens beyond loopback with neither `cluster_secret` nor TLS, so anyone can join.",
+    )
     PEER_REFUSED = (
         "peer_refused",
         "A caller on the peer port had the wrong cluster id, name or secret. Check whether it is one of your nodes.",

@@ -18,6 +18,7 @@ from tests.helm.charts import NAMESPACE, RELEASE
 from tests.image.containers import Container, Mount, Security, answers, built_image, redis_cli, wait_until
 from tests.image.pods import PASSWORD, Pod
 from tests.image.sources import ROOT
+from tests.security.recipes import docker_runs
 
 # Starts of containers on a machine that does much else.
 pytestmark = pytest.mark.timeout(600)
@@ -25,6 +26,7 @@ USER: Final = 10001
 PACKAGES: Final = ("kvservice", "persistence", "replication")
 POD: Final = f"{RELEASE}-redan-0"
 TOOLS_OF_BUILDS: Final = ("cc", "gcc", "g++", "c++", "clang", "make", "ld", "as", "pip", "pip3", "git", "curl", "wget")
+SECRET: Final = "correct-horse-battery-staple"
 DOCKER_STOP_SECONDS: Final = 60.0
 BEHIND_A_PROXY: Final = {"http_proxy": "http://127.0.0.1:9", "https_proxy": "http://127.0.0.1:9"}
 """What Docker gives to containers on a machine behind a proxy. Nobody listens there."""
@@ -38,12 +40,12 @@ def links() -> Iterator[NamespaceLinks]:
         yield made
 
 
-def of_docker(folder: Path, links: NamespaceLinks, **settings: str) -> Container:
+def of_docker(folder: Path, links: NamespaceLinks, host: str = POD, /, **settings: str) -> Container:
     """Return what `docker run --read-only --cap-drop ALL -e … -v …:/data` starts."""
     volume = folder / "volume"
     if not volume.exists():
         # A new volume is like the directory of the image that it covers.
-        volume.mkdir()
+        volume.mkdir(parents=True)
         like = (built_image().rootfs / "data").stat()
         os.chown(volume, like.st_uid, like.st_gid)
         volume.chmod(stat.S_IMODE(like.st_mode))
@@ -51,7 +53,7 @@ def of_docker(folder: Path, links: NamespaceLinks, **settings: str) -> Container
     number = sum(1 for _ in folder.glob("docker-*"))
     return Container(
         folder / f"docker-{number}",
-        links.namespace(POD),
+        links.namespace(host),
         Security(user, group),
         built_image().command,
         {**built_image().environment, **settings},
@@ -127,6 +129,22 @@ def test_docker_without_a_password_serves_nobody_from_outside(tmp_path: Path, li
         wait_until(container, lambda: is_healthy(container))
         answer = redis_cli(links.namespace("client"), links.address(POD), "PING")
         assert "DENIED Redis is running in protected mode" in answer
+
+
+@pytest.mark.parametrize("recipe", docker_runs())
+def test_a_neighbour_cannot_join_a_documented_container(tmp_path: Path, links: NamespaceLinks, recipe: str) -> None:
+    settings = {f"REDAN_{name.upper()}": value for name, value in docker_runs()[recipe].items()}
+    settings |= {name: "/data/secret" for name in settings if name.endswith("_FILE")}
+    settings |= {name: SECRET for name, value in settings.items() if value == "…"}
+    joining = {"REDAN_JOIN": f"{links.address(POD)}:7401", "REDAN_PEER_ADDR": f"{links.address('client')}:7401"}
+    container = of_docker(tmp_path, links, **settings, REDAN_DATA_DIR="/data/node")
+    (tmp_path / "volume" / "secret").write_text(SECRET)
+    ask = partial(redis_cli, links.namespace("client"), links.address(POD), password=SECRET)
+    with container:
+        wait_until(container, lambda: ask("SET", "k", "private") == "OK")
+        with of_docker(tmp_path / "neighbour", links, "client", REDAN_NAME="n2", **joining) as neighbour:
+            assert neighbour.wait() == 2
+            assert "it has no cluster secret, and this node has one" in neighbour.log()
 
 
 def test_docker_stops_and_starts_and_the_volume_keeps_what_was_acknowledged(

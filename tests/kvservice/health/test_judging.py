@@ -130,6 +130,7 @@ ALARMS = [
     ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has expired"]),
     ({"n2": Report(rotating=["requirepass_alternate"])}, ["n2 accepts old and new credentials"]),
     ({"n2": Report(rotating=["requirepass_alternate", "peer_tls_optional"])}, ["n2 accepts peers without credentials"]),
+    ({"n2": Report(is_peer_port_open=True)}, ["The peer port of n2 is open to anyone"]),
     ({"backup_s": NOW - 25 * 3600}, []),
     ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
     (with_shard(), []),
