@@ -25,7 +25,7 @@ def owner_prefix(user: bytes, level: int) -> bytes:
     return prefix_for(user) if level >= LEVEL_5 else b""
 
 
-def once(table: CommandTable, command: Args, owner: bytes, request_id: str, field: str) -> Args:
+def once(table: CommandTable, command: Args, request_id: str, field: str = "request_id", owner: bytes = b"") -> Args:
     """Wrap a write for deduplication by ``request_id``; return any other command as it is. Raise InvalidField."""
     if not request_id:
         return command

@@ -129,7 +129,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def once(self, command: Args, request_id: str, field: str = "request_id") -> Args:
         """Wrap a write so that it runs once for a request id of this session's user. Raise InvalidField."""
         replica = self._connections.replica
-        return once(replica.table, command, owner_prefix(self.user, replica.machine.level), request_id, field)
+        return once(replica.table, command, request_id, field, owner_prefix(self.user, replica.machine.level))
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
