@@ -242,7 +242,7 @@ class Node:
     @property
     def is_leader(self) -> bool:
         """Whether this node leads, as far as it knows."""
-        return self.raft.role is Role.LEADER
+        return self.raft.role is LEADER
 
     @property
     def leader_id(self) -> str | None:

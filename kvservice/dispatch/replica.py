@@ -27,7 +27,6 @@ from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
-from kvservice.dispatch.forwarding.script_batches import ScriptBatches
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
@@ -38,6 +37,7 @@ from kvservice.dispatch.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.pauses import Pauses
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.scripts.shared_calls import SharedCalls
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
 from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
@@ -121,10 +121,7 @@ class Replica:
             machine, status, runner.answer_forwarded, self._take_over_locally, now, call_soon, call_later
         )
         self.forwarder.origin = ids.incarnation
-        script_batches = ScriptBatches(runner, self.forwarder, ids, timers)
-        self.router = router = Router(
-            runner, self.forwarder, script_batches, timers, self._leader_changed, self.admitted_writes.ended
-        )
+        self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
         sent_calls = SentCalls(runner, self.forwarder)
         runner.subscribe(router, sent_calls.apply)
         runner.on_restore.append(lambda _snapshot: self.forwarder.log_skipped())
@@ -138,7 +135,7 @@ class Replica:
         self.this_node.on_config_changed.append(self._config_changed)
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         rights = self.this_node.rights
-        script_batches.attach(rights)
+        self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)
         router.acl_revision = lambda: rights.revision
         self.blocked = BlockedClients(runner, status, ids, timers, client, router.move_time)
         self.this_node.count_blocking_keys = self.blocked.key_counts

@@ -36,7 +36,6 @@ from typing import Final
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, CommandBatch, ForwardedBatch, lost
 from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
-from kvservice.dispatch.forwarding.script_batches import ScriptBatches
 from kvservice.dispatch.forwarding.sent_batches import needs_check_by_leader
 from kvservice.dispatch.read_window import ReadWindow
 from kvservice.dispatch.runner import Runner
@@ -48,7 +47,6 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.lanes import NO_LANE, Lanes
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import CommandSpec
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
@@ -76,7 +74,6 @@ class Router:
         self,
         runner: Runner,
         forwarder: Forwarder,
-        script_batches: ScriptBatches,
         timers: Timers,
         on_switched: Callable[[], None],
         on_ended: Callable[[Batch], None],
@@ -88,7 +85,8 @@ class Router:
         """Whether this node cannot propose. False at the start: the first proposal finds out who the leader is."""
         self.acl_revision: Callable[[], int] = lambda: 0
         """Returns the revision of the ACL users by which this node admits commands."""
-        self._script_batches = script_batches
+        self.count_unsent: Callable[[], int] = int
+        """Returns how many shared sessions have scripts that are not routed yet (dispatch/scripts/shared_calls)."""
         self._sent = forwarder.batches
         self._sent_batches_last = False
         """What ``sends_batches`` returned last."""
@@ -126,7 +124,7 @@ class Router:
     def calls_open(self) -> int:
         """The number of admitted calls that have not been handed to the Raft node yet."""
         batches = [batch for batch in (self._open, self._reads) if batch is not None]
-        return sum(len(batch.calls) + len(batch.forwarded) for batch in batches) + self._script_batches.calls_open
+        return sum(len(batch.calls) + len(batch.forwarded) for batch in batches) + self.count_unsent()
 
     def check_invariants(self) -> None:
         """Assert that every call that waits here counts as pending, and that something is going to send it."""
@@ -191,29 +189,14 @@ class Router:
             batch.payload_bytes += len(payload)
         batch.calls.append(call)
 
-    def enqueue_scripts(self, call: Call) -> None:
+    def enqueue_scripts(self, call: Call, raw: bytes = b"") -> None:
         """Queue a call with scripts, or forward it. Until it is answered, the session may send only more scripts."""
         # Other commands of the call might be retried without its scripts, and later scripts would overtake them.
         call.session.add_call(call, self.lanes.scripts if call.has_only_scripts else NO_LANE)
         if self.is_forwarding:
-            self._forward(call, b"")
+            self._forward(call, raw)
         else:
             self.scripts.add(call)
-
-    def enqueue_plain_scripts(self, call: Call, raw: bytes | None) -> bool:
-        """Queue or forward a pipeline of one script command; return False if it could overtake a pending call. Hot."""
-        session, lanes = call.session, self.lanes
-        is_shared = self.is_forwarding and _may_share_call(session, call.specs[0])
-        if session.pending:
-            if not session.may_enter(lanes.shared_scripts if is_shared else lanes.scripts):
-                return False
-            is_shared = session.lane is lanes.shared_scripts
-        if is_shared:
-            session.add_call(call, lanes.shared_scripts)
-            self._script_batches.add(call, raw or encode_commands(call.commands))
-        else:
-            self.enqueue_scripts(call)
-        return True
 
     def ask_leader(self, call: Call) -> None:
         """Have the leader answer the only call of a session, whichever node that is."""
@@ -634,17 +617,6 @@ class Router:
 def _give_back(call: Call) -> None:
     call.session.remove_pending()
     call.session.give_back(call)
-
-
-def _may_share_call(session: Session, spec: CommandSpec) -> bool:
-    """Return whether the leader needs to know no more of a client than its database and user, to run its script."""
-    return (
-        spec.is_write
-        and not spec.deny_oom
-        and session.is_connection
-        and not (session.no_touch or session.is_in_doubt)
-        and session.on_script_reads is None
-    )
 
 
 def _refuse_forwarded(batch: Batch) -> None:

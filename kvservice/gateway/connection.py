@@ -34,6 +34,7 @@ from kvservice.gateway.output_limit import OutputLimit
 from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.lanes import NO_LANE
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import PushReply, Reply, Several
@@ -351,10 +352,15 @@ class Connection(Session, asyncio.Protocol):
         if (recheck_fast_path := getattr(self._transport, "recheck_fast_path", None)) is not None:
             recheck_fast_path()
 
-    def add_pending_batches(self, count: int, is_round: bool) -> None:
+    def add_pending_batches(self, count: int, is_round: bool, are_scripts: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
         lanes = self._connections.replica.router.lanes
-        self.add_pending(lanes.reads if is_round else lanes.writes, count)
+        self.add_pending(NO_LANE if are_scripts else lanes.reads if is_round else lanes.writes, count)
+
+    def count_scripts(self) -> None:
+        """Include in ``pending`` the scripts that the front has grouped. Unlike its batches, they may take long."""
+        if (count_scripts := getattr(self._transport, "count_scripts", None)) is not None:
+            count_scripts()
 
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies. Hot path."""
@@ -429,6 +435,7 @@ class Connection(Session, asyncio.Protocol):
             self._transport.abort()
             self._drop_buffers()
         else:
+            self.count_scripts()
             self._close_after_replies()
 
     def count_coming(self, size_bytes: int) -> None:

@@ -13,7 +13,7 @@ How a chunk of one client's input is handled:
     some writes        batched for the Raft log, together with the reads between them
     MULTI … EXEC       counts as one read or write, if all of it has arrived and the client watches no key
     one blocking pop   batched for the Raft log, unless the client has replies outstanding (front_batch.pxi)
-    one script         collected with those of other clients, unless the client has replies outstanding
+    only scripts       grouped with those of other clients, unless the client awaits other replies (front_scripts.pxi)
     anything else      passed to the Connection, with all commands of the chunk that are not yet answered
 
 A user with a restricted ACL takes the fast path only for keys with an allowed prefix (node/acl/prefixes).
@@ -30,7 +30,7 @@ from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memchr, memcpy, memmove, strncasecmp
 
-from kvservice.keyspace.database_compiled cimport has_prefix
+from kvservice.keyspace.database_compiled cimport has_prefix, slot_at
 from kvservice.state_machine.fast_path cimport FastPath
 from kvservice.state_machine.spec_table cimport (
     CUT,
@@ -58,11 +58,13 @@ from kvservice.state_machine.spec_table cimport (
     put,
     put_bulk,
     put_number,
+    put_reply,
+    read_bulk,
     taken,
     write_digits,
 )
 
-from kvservice.protocol.bulk_strings import one_command
+from kvservice.protocol.reply import ErrorReply
 
 cdef extern from "<sys/epoll.h>" nogil:
     ctypedef union epoll_data_t:
@@ -104,19 +106,7 @@ cdef int _IN_ROUNDS = IN_ROUNDS
 include "front_transport.pxi"
 include "front_payload.pxi"
 include "front_batch.pxi"
-
-
-cdef bint begins_with_script(const char* at, const char* end) noexcept:
-    """Return whether the first command of some input is EVALSHA, EVAL or FCALL."""
-    cdef const char* name = <const char*>memchr(at, c"\n", end - at)
-    if name == NULL or end - name < 14:
-        return False
-    name += 1
-    return not (
-        strncasecmp(name, "$7\r\nevalsha\r\n", 13)
-        and strncasecmp(name, "$4\r\neval\r\n", 10)
-        and strncasecmp(name, "$5\r\nfcall\r\n", 11)
-    )
+include "front_scripts.pxi"
 
 
 cdef class Front:
@@ -141,7 +131,11 @@ cdef class Front:
     cdef CommandBatch _for_log
     cdef CommandBatch _for_round
     cdef CommandBatch _after_writes
-    cdef list _scripts
+    cdef object _shared_calls
+    cdef list _script_specs
+    cdef size_t _group_bytes_max
+    cdef dict _first_groups  # by spec, database and user: the group for clients without pending scripts
+    cdef object _arrived_ns
     cdef Buffer _discarded
     cdef char* _chunk
     cdef long long _poll_number
@@ -174,7 +168,7 @@ cdef class Front:
         self._fast_path = FastPath.__new__(FastPath)
         self._last_names = (b"GET", b"SET", b"MGET", b"PING")
         self._transports = set()
-        self._scripts = []
+        self._first_groups = {}
         self._dirty = []
         self._resumed = []
         self._dropped = []
@@ -209,8 +203,12 @@ cdef class Front:
         self._begin_pop = begin_pop
         self._adopt_pop = adopt_pop
 
+    def set_scripts(self, shared_calls, specs: list, group_bytes_max: int) -> None:
+        """Set what takes the groups of scripts (dispatch/scripts/shared_calls), and the specs of SCRIPT_NAMES."""
+        self._shared_calls, self._script_specs, self._group_bytes_max = shared_calls, specs, group_bytes_max
+
     def enable(self, *, specs: bool, transactions: bool, all_databases: bool) -> None:
-        """Set whether the fast path takes the commands of the spec table, transactions, and databases other than 0."""
+        """Set whether the fast path takes the spec table and scripts, transactions, and databases other than 0."""
         assert specs or not transactions, "transactions need the spec table"
         self._bounds.specs = &self._fast_path.calls.specs if specs else NULL
         self._bounds.takes_transactions = transactions
@@ -218,7 +216,7 @@ cdef class Front:
 
     def check_invariants(self) -> None:
         """Assert that the state of each client is legal, and that no poll has left commands behind."""
-        assert not (self._is_polling or self._scripts), "a poll was interrupted"
+        assert not self._is_polling, "a poll was interrupted"
         assert self._for_log is None and self._for_round is None and self._after_writes is None, "a batch was left"
         for transport in self._transports:
             (<Transport>transport)._check_invariants()
@@ -257,8 +255,7 @@ cdef class Front:
         """Serve the clients that are ready.
 
         Return three batches, each None if empty: writes, reads that need a ReadIndex round, and reads that must follow
-        their client's pending writes. Then come the scripts, as (session, commands, RESP), which the caller submits at
-        once, and the number of clients that were read from.
+        their client's pending writes. Then comes the number of clients that were read from.
         """
         cdef epoll_event events[EVENTS]
         cdef int count, at
@@ -268,7 +265,7 @@ cdef class Front:
         self._poll_number += 1
         self._read_path = read_path
         self._may_write = may_write
-        self._now_s = now_s
+        self._now_s, self._arrived_ns = now_s, arrived_ns
         self._is_polling = True
         self._served = 0
         self._databases = databases
@@ -300,8 +297,12 @@ cdef class Front:
         for batch in batches:
             if batch is not None:
                 batch._close(arrived_ns)
-        scripts, self._scripts = self._scripts, []
-        return *batches, scripts, self._served
+        return *batches, self._served
+
+    def is_ready(self) -> bool:
+        """Return whether another poll would find anything. Asking is much cheaper than preparing one."""
+        cdef epoll_event event
+        return bool(self._resumed) or epoll_wait(self._epoll, &event, 1, 0) > 0
 
     def counts(self) -> tuple[int, ...]:
         """Return and reset the counters.
@@ -402,8 +403,11 @@ cdef class Front:
             if at == end:
                 return 0
         kind = cut(at, end, &self._bounds, &command)
-        if kind == OTHER and begins_with_script(at, end) and self._collect_script(transport, at, end):
+        if kind == OTHER and self._collect_scripts(transport, at, end):
             return 0
+        if transport._group is not None:
+            # A batch could overtake the client's scripts.
+            return self._hand_over(transport, at, end)
         # Not a fast-path command, or the session's state (MULTI, another database, pending replies) rules it out.
         if kind == OTHER or (transport._server != FRONT and not self._try_fast_path(transport)):
             return self._hand_over(transport, at, end)
@@ -475,23 +479,56 @@ cdef class Front:
             put(&transport._unread, place, end - place)
         return 0
 
-    cdef bint _collect_script(self, Transport transport, const char* at, const char* end) except -1:
-        """Take input that is exactly one short script, from a client with nothing outstanding; return whether it is."""
-        if transport._waiting or end - at > self._bounds.text_bytes_max:
+    cdef bint _collect_scripts(self, Transport transport, const char* at, const char* end) except -1:
+        """Take input that has only short, admitted scripts of one name; return whether it is such."""
+        cdef const char* place = at
+        cdef int kind = script_kind(at, end), found = 1
+        cdef tuple prefixes = None
+        if kind == NO_SCRIPT or not self._may_write or self._bounds.specs == NULL or self._shared_calls is None:
             return False
-        if transport._server != FRONT and not transport._session.fast_path_protocol():
+        if transport._waiting and transport._group is None:
             return False
-        text = PyBytes_FromStringAndSize(at, end - at)
-        args = one_command(text)
-        if args is None:
+        if transport._server != FRONT and not self._try_fast_path(transport):
             return False
-        self._scripts.append((transport._session, [args], text))
-        # The session counts the script as pending, and its Connection writes the reply.
-        transport._use_connection()
-        transport._poll_number = self._poll_number
-        self._note_read(transport, end - at, 0)
-        transport._session.last_name = args[0]
+        if transport._waiting >= WAITING_MAX:
+            self._hold(transport, at, end)
+            return True
+        if transport._prefixes is not None:
+            prefixes = transport._prefixes[len(transport._prefixes) - SCRIPT_KINDS + kind]
+        cdef list commands = []
+        while place < end and found == 1:
+            if script_kind(place, end) != kind:
+                return False
+            found = cut_script(&place, end, &self._bounds, prefixes, self._fast_path.owned, commands)
+        if found == OTHER or not commands or end - place > CUT_BYTES_MAX:
+            return False
+        self._group_for(transport, self._script_specs[kind])._add(transport, commands, at, place - at)
+        self._note_read(transport, place - at, 0)
+        transport._session.last_name = commands[0][0]
+        if place < end:
+            put(&transport._unread, place, end - place)
         return True
+
+    cdef ScriptGroup _group_for(self, Transport transport, object spec):
+        """Return the open group that a client's next scripts join."""
+        cdef ScriptGroup group, last = transport._group
+        if last is None:
+            key = spec, transport._db, transport._user
+            group = self._first_groups.get(key)
+            if group is not None and group._is_open:
+                return group
+            group = ScriptGroup(self, self._shared_calls.new_session(transport._db, transport._user), spec)
+            self._shared_calls.add(group._shared, group, self._arrived_ns)
+            self._first_groups[key], group._key = group, key
+            return group
+        while last._next is not None:
+            last = last._next
+        if last._is_open and last.spec is spec:
+            return last
+        group = ScriptGroup(self, last._shared, spec)
+        self._shared_calls.add(group._shared, group, self._arrived_ns)
+        last._next = group
+        return group
 
     cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
         """Answer the PINGs at the start of the input, if the client may run them; return the bytes consumed."""
@@ -604,7 +641,7 @@ cdef class Front:
         if not protocol or (transport._session.db and not self._takes_all_databases):
             return False
         transport._protocol = protocol
-        transport._db = transport._session.db
+        transport._db, transport._user = transport._session.db, transport._session.user
         transport._prefixes = self._prefixes_of(transport._session)
         transport._is_watching = transport._session.watch
         transport._server = FRONT
@@ -644,7 +681,21 @@ cdef class Front:
         cdef int more = transport._waiting - transport._counted_pending
         if more:
             transport._counted_pending += more
-            transport._session.add_pending_batches(more, transport._waits_for_round)
+            transport._session.add_pending_batches(more, transport._waits_for_round, transport._group is not None)
+        return 0
+
+    cdef int _leave_batch(self, Transport transport, list counted) except -1:
+        """End one wait of a client. Add its session to ``counted`` if that counts the wait as pending."""
+        assert transport._waiting > 0, "a client has left a batch twice"
+        transport._waiting -= 1
+        if transport._waiting < transport._counted_pending:
+            transport._counted_pending -= 1
+            counted.append(transport._session)
+        if not transport._waiting:
+            transport._waits_for_round = False
+            transport._group = None
+        if transport._is_held and transport._waiting < WAITING_MAX // 2 and not transport._waits_for_round:
+            self._resume(transport)
         return 0
 
     cdef int _hold(self, Transport transport, const char* at, const char* end) except -1:

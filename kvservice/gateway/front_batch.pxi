@@ -143,7 +143,7 @@ cdef class CommandBatch:
                     # Once the Connection produces one reply it must produce all later ones, to keep their order.
                     transport._server = CONNECTION
                     rest.append((transport._session, self._commands.content[stopped:end]))
-                self._remove_from_batch(transport, counted)
+                front._leave_batch(transport, counted)
                 at = end
         finally:
             front._finish_fast_path()
@@ -169,18 +169,6 @@ cdef class CommandBatch:
                 return True
         front._hand_over_pop(transport)
         return False
-
-    cdef int _remove_from_batch(self, Transport transport, list counted) except -1:
-        assert transport._waiting > 0, "a client has left a batch twice"
-        transport._waiting -= 1
-        if transport._waiting < transport._counted_pending:
-            transport._counted_pending -= 1
-            counted.append(transport._session)
-        if not transport._waiting:
-            transport._waits_for_round = False
-        if transport._is_held and transport._waiting < WAITING_MAX // 2 and not transport._waits_for_round:
-            self._front._resume(transport)
-        return 0
 
     def unfold(self) -> list[tuple[object, bytes]]:
         """Dissolve the batch into (session, RESP bytes) for each client.

@@ -27,10 +27,12 @@ cdef class Transport:
     cdef size_t _out_bytes_max
     cdef int _protocol
     cdef Py_ssize_t _db  # does not change while the client has commands in a batch, because SELECT waits for them
-    cdef list _prefixes  # allowed key prefixes by spec number; None for an unrestricted user
+    cdef object _user
+    cdef list _prefixes  # allowed key prefixes by spec number, then for SCRIPT_NAMES; None for an unrestricted user
     cdef Pop _pop  # its blocking pop, while that is in a batch and the Connection does not know of it
+    cdef ScriptGroup _group  # the group with its last scripts, while it waits for any; it is then in no other batch
     cdef bint _is_watching
-    cdef int _waiting  # batches that hold commands of this client
+    cdef int _waiting  # batches and groups that hold commands of this client
     cdef int _counted_pending  # how many of those the session counts as pending
     cdef long long _poll_number
     cdef bint _waits_for_round  # its only batch is one of reads
@@ -66,6 +68,7 @@ cdef class Transport:
         assert self._counted_pending <= self._session.pending, "the session has lost count of a batch"
         assert self._pop is None or self._waiting == 1, "a blocking pop is not its client's only command"
         assert not self._waits_for_round or self._waiting == 1, "a batch follows reads that wait for a round"
+        assert self._group is None or (self._waiting and not self._waits_for_round), "a group was not left"
         assert not self._is_held or self._waiting, "input is held, and no batch is going to resume it"
         if self._out.size or self._phase == CLOSING:
             assert self._is_dirty or self._is_blocked, "nothing is going to send the output, or to close the socket"
@@ -76,6 +79,12 @@ cdef class Transport:
     def recheck_fast_path(self) -> None:
         """Make the front ask the Connection, before the next command, whether the fast path still applies."""
         self._use_connection()
+
+    def count_scripts(self) -> None:
+        """Make the session count the client's scripts in groups as pending."""
+        if self._group is not None:
+            self._front._count_as_pending(self)
+            self._use_connection()
 
     def leave_fast_path(self) -> None:
         """Leave the fast path, also for the commands that are already in batches."""

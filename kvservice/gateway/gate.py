@@ -13,7 +13,8 @@ from time import perf_counter_ns
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from kvservice.dispatch.connections import Connections, Pipeline
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.scripts import shared_calls
 from kvservice.gateway.connection import Connection
 from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
@@ -57,6 +58,9 @@ class Gate:
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
         names = [spec.name.upper().encode() for spec in groups.specs]
         self._front.set_specs(self._specs, names, replica.blocked.begin_pop, connections.node_commands.adopt_pop)
+        scripts = [machine.table.by_name[name] for name in _front.SCRIPT_NAMES]
+        self._front.set_scripts(replica.shared_calls, scripts, shared_calls.CALL_BYTES_MAX)
+        self._checked_specs = [*groups.specs, *scripts]
         self._level = 0
         """The feature level for which the front is set up."""
         loop.add_reader(self._front.fileno(), self._poll)
@@ -107,10 +111,9 @@ class Gate:
             connections.on_submit()
         runner, router, machine = replica.runner, replica.router, replica.machine
         clock = machine.clock
-        served = 1
         self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
-        while served and self._started_ns - begun_ns < self.poll_ns_max:
+        while self._started_ns - begun_ns < self.poll_ns_max:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()
             front.answers_pings = at_once or not connections.checks_each_command
@@ -118,7 +121,7 @@ class Gate:
                 self._set_level(machine.level)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
-            writes, reads, reads_after_writes, scripts, served = front.poll(
+            writes, reads, reads_after_writes, served = front.poll(
                 machine.databases,
                 _front.AT_ONCE if at_once else _front.IN_ROUNDS if in_rounds else _front.NO,
                 may_write,
@@ -135,16 +138,9 @@ class Gate:
                 router.read_after_writes(reads_after_writes)
             if reads is not None:
                 router.read_command_batch(reads)
-            if scripts:
-                self._submit_scripts(scripts)
+            if not (served and front.is_ready()):
+                return
             self._started_ns = perf_counter_ns()
-
-    def _submit_scripts(self, scripts: list[Pipeline]) -> None:
-        """Submit the scripts that a poll has collected, together as far as possible. Hot path."""
-        connections = self._connections
-        others = scripts if connections.has_other_shards else connections.submit_scripts(scripts, self._started_ns)
-        for session, commands, raw in others:
-            connections.submit(session, commands, raw)
 
     def _count(self) -> None:
         """Add the front's counters to the node's statistics."""
@@ -165,7 +161,7 @@ class Gate:
         if session.forbids is None:
             return None
         user = self._connections.this_node.rights.find(session.user)
-        specs = self._replica.runner.command_batches.specs
+        specs = self._checked_specs
         if user is None:
             return [NO_KEY] * len(specs)
         if user not in self._prefixes:

@@ -209,12 +209,10 @@ class Listener:
         timeout_s = self._connections.config.timeout
         if timeout_s:
             for session in list(self._sessions.values()):
-                if (
-                    isinstance(session, Connection)
-                    and now_s - session.last_active_s > timeout_s
-                    and not session.pending
-                ):
-                    session.close(after_replies=False)
+                if isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
+                    session.count_scripts()
+                    if not session.pending:
+                        session.close(after_replies=False)
 
     def _removed(self, is_repeated: bool) -> None:
         """Close all connections. Later ones may still ask for INFO, and are closed when a command is refused."""

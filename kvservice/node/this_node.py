@@ -65,7 +65,7 @@ class ThisNode:
         self.buffers = ClientBuffers(config)
         """The memory of all clients' partly received commands and unsent replies."""
         self.calls: dict[int, Session] = {}
-        """The open gRPC and HTTP calls and relayed waits by id. CLIENT LIST shows only those among ``sessions``."""
+        """The open gRPC, HTTP, relayed and shared calls by id. CLIENT LIST shows only those among ``sessions``."""
         users = machine.context.tables.of(UserTable)
         self.rights = Rights(config, table, users, self.open_sessions, self.describe)
         """The ACL users."""

@@ -31,7 +31,7 @@ NO_LANE: Final = Lane("none")
 class Lanes:
     """The lanes of one leadership."""
 
-    __slots__ = ("reads", "scripts", "shared_scripts", "writes")
+    __slots__ = ("reads", "scripts", "writes")
 
     def __init__(self) -> None:
         self.writes = Lane("writes")
@@ -40,11 +40,8 @@ class Lanes:
         """Calls in a ReadIndex round."""
         self.scripts = Lane("scripts")
         """Scripts that are queued on this node, or forwarded in a call of their own."""
-        self.shared_scripts = Lane("shared scripts")
-        """Scripts that share a call with those of other sessions."""
 
         # A call that follows those of another lane joins that lane: a read behind a write runs in a log entry.
         self.writes.may_follow = (self.writes,)
         self.reads.may_follow = (self.reads, self.writes)
         self.scripts.may_follow = (self.scripts,)
-        self.shared_scripts.may_follow = (self.shared_scripts, self.scripts)

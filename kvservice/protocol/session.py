@@ -90,11 +90,11 @@ class Session:
     is_connection = False
     """Whether the session is a whole network connection, and not one call on it."""
     is_shared = False
-    """Whether the session carries the scripts of several connections (dispatch/forwarding/script_batches)."""
+    """Whether the session carries the scripts of several connections (dispatch/scripts/shared_calls)."""
     is_call = False
     """Whether the session is a gRPC or HTTP call, which brings its own credentials."""
     is_proxy = False
-    """Whether the session runs a relayed request for a client that has a session of its own (shards/relayed)."""
+    """Whether the session works for clients that have sessions of their own, here or on another shard."""
     rechecks: tuple[Callable[[Session], None], ...] = ()
     """Each ends a wait or a stream of the session if its user is no longer allowed to begin it."""
     is_tls = False
@@ -262,6 +262,10 @@ class Session:
     def sent_as_of(self, _call: RoutedCall, /) -> tuple[bytes, int] | None:
         """Return the origin and id under which an entry's origin header lists a pending call, if it does."""
         return None
+
+    def author_of(self, _args: Args | None, /) -> Session:
+        """Return the client that has sent a pending command, or with None the running script, for the logs."""
+        return self
 
     def update_flags(self) -> None:
         """Recompute the derived flags after a change of authentication, subscriptions, protocol or mode."""

@@ -19,7 +19,7 @@ from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.forwarding.script_batches import clients_of
+from kvservice.dispatch.scripts.shared_calls import SharedSession
 from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, Overloaded, RedanError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
@@ -95,7 +95,11 @@ class UnroutedCommands:
     def _leader_answered(self, session: Session, replies: list[Reply]) -> None:
         """Note the replies of a leader that lacks slots, before they are delivered."""
         is_ahead = any(map(self._is_ahead, replies))
-        for client in clients_of(session):
+        clients = [session]
+        if isinstance(session, SharedSession):
+            # A script runs on one shard, so only a refused one has to be repeated.
+            clients = session.clients() if ErrorReply in map(type, replies) else []
+        for client in clients:
             is_kept = client.routing is Routing.RELAYED or (is_ahead and client.routing is Routing.REDIRECTED)
             if is_kept and not client.is_closed:
                 self._keep(client).leader_lacks_slots = True

@@ -83,7 +83,13 @@ class SimulatedFront:
             count("command batches of followers" if router.is_forwarding else "command batches of leaders")
             enqueue(commands)
 
+        def count_and_add(shared: Any, group: Any, arrived_ns: int) -> None:
+            count("script groups of followers" if router.is_forwarding else "script groups of leaders")
+            add(shared, group, arrived_ns)
+
+        add = state.replica.shared_calls.add
         router.enqueue_command_batch = count_and_enqueue  # type: ignore[method-assign]
+        state.replica.shared_calls.add = count_and_add  # type: ignore[method-assign]
 
     def add_reader(self, descriptor: int, poll: Callable[[], None]) -> None:
         """Watch the gateway's descriptor, as an event loop does."""

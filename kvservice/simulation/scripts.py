@@ -33,7 +33,7 @@ class SlowScripts:
         self._random = random
         self._is_pausing = False
         scheduler.is_slice_over, scheduler.pause_seconds = lambda: self._is_pausing, PAUSE_SECONDS
-        host.run_lua = self._run  # type: ignore[method-assign]
+        host.run_lua = self._run
 
     def _run(self, task: Task, call: Callable[[list[bytes], int], Reply]) -> Reply:
         def slow_call(args: list[bytes], protocol: int) -> Reply:

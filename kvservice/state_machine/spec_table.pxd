@@ -90,6 +90,7 @@ cdef struct Buffer:
 
 cdef char* reserve(Buffer* out, size_t more) except NULL
 cdef int put_number(Buffer* out, char mark, long long value) except -1
+cdef int put_reply(object reply, Buffer* out, int protocol) except -1
 cdef int read_bulk(
     const char** place, const char* end, Py_ssize_t size_max, const char** text, Py_ssize_t* size
 ) noexcept nogil

@@ -486,7 +486,7 @@ cdef class SpecTable:
         if spec.is_write and self._waits.ready:
             self._ready_keys.serve()
         try:
-            _put_reply(reply, out, protocol)
+            put_reply(reply, out, protocol)
         except Exception as error:
             # The command has run. That its reply cannot be encoded must not stop the entry.
             self.session.reply_failed(error)
@@ -519,7 +519,7 @@ cdef bint _is_long(object reply) except -1:
 # -- encoding replies ----------------------------------------------------------------------------------------------
 
 
-cdef int _put_reply(object reply, Buffer* out, int protocol) except -1:
+cdef int put_reply(object reply, Buffer* out, int protocol) except -1:
     """Append a reply; rare types are encoded in Python."""
     if PyBytes_CheckExact(reply):
         return put_bulk(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
@@ -535,8 +535,8 @@ cdef int _put_reply(object reply, Buffer* out, int protocol) except -1:
     if kind is dict:
         put_number(out, c"%" if protocol == 3 else c"*", len(<dict>reply) * (1 if protocol == 3 else 2))
         for name, element in (<dict>reply).items():
-            _put_reply(name, out, protocol)
-            _put_reply(element, out, protocol)
+            put_reply(name, out, protocol)
+            put_reply(element, out, protocol)
         return 0
     if kind is (_PairsReply if protocol == 3 else _MapReply):
         return _put_pairs(<list>reply, out, protocol)
@@ -548,7 +548,7 @@ cdef int _put_reply(object reply, Buffer* out, int protocol) except -1:
         encoded = (encode_resp3 if protocol == 3 else encode_resp2)([reply])
         return put(out, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
     for element in <list>reply:
-        _put_reply(element, out, protocol)
+        put_reply(element, out, protocol)
     return 0
 
 
@@ -558,8 +558,8 @@ cdef int _put_pairs(list elements, Buffer* out, int protocol) except -1:
     put_number(out, c"*", len(elements) // 2)
     for at in range(len(elements) // 2):
         put(out, "*2\r\n", 4)
-        _put_reply(elements[2 * at], out, protocol)
-        _put_reply(elements[2 * at + 1], out, protocol)
+        put_reply(elements[2 * at], out, protocol)
+        put_reply(elements[2 * at + 1], out, protocol)
     return 0
 
 
@@ -603,7 +603,7 @@ def encode_reply(reply, int protocol) -> bytes:
     """Encode one reply as the fast path does."""
     cdef Buffer out = Buffer(NULL, 0, 0)
     try:
-        _put_reply(reply, &out, protocol)
+        put_reply(reply, &out, protocol)
         return PyBytes_FromStringAndSize(out.content, out.size)
     finally:
         free(out.content)

@@ -75,6 +75,9 @@ def test_resp_is_answered_by_the_compiled_front_as_by_python():
     lines = [line.format(**names).encode().split() for line in (*test_front_twin.WRITES, *test_front_twin.READS)]
     inputs = [encode_commands(lines[at : at + count]) for at in range(len(lines)) for count in (1, 3)]
     inputs += [encode_commands([[b"MULTI"], line, [b"EXEC"]]) for line in lines]
+    inputs += [
+        encode_commands([[name, b"return KEYS", b"2", b"s", b"l", b"7"]] * 2) for name in (b"EVAL", b"fcall")
+    ] * 9
     inputs += [b" ".join(line) + b' "a\\x00"\r\n' for line in lines[:5]]
     nodes = []
 

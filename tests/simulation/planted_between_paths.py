@@ -46,7 +46,7 @@ def starts_without_what_derives_from_its_tables() -> Iterator[None]:
 @contextmanager
 def logs_one_effect_for_a_whole_transaction() -> Iterator[None]:
     """A transaction beside a script runs as one command, so the effect of an SPOP in it is all that the log gets."""
-    taken_apart = "if spec.take_apart is None and not spec.is_script:"
+    taken_apart = "if spec.take_apart is None:"
     as_one = """draft.context.call_all = lambda commands: [draft.context.call(args) for args in commands]
     if not spec.is_script:"""
     with edited(ScriptRuns, "_run", taken_apart, as_one):

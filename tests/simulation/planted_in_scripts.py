@@ -67,7 +67,7 @@ def runs_scripts_before_the_log_is_applied() -> Iterator[None]:
 @contextmanager
 def keeps_the_writes_of_a_killed_script() -> Iterator[None]:
     """A killed script is told that nothing was done, but its writes are logged."""
-    with edited(ScriptRuns, "_evaluate", "draft.rewind(written)", "pass"):
+    with edited(ScriptRuns, "_failed", "self._draft.rewind(written)", "pass"):
         yield
 
 

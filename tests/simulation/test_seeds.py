@@ -155,6 +155,7 @@ def test_the_compiled_front_runs_batches_on_leaders_and_followers_and_the_run_re
     with closing(World(2, conditions)) as world:
         world.run(1)
     assert min(world.counts[f"command batches of {role}"] for role in ("leaders", "followers")) > 0
+    assert min(world.counts[f"script groups of {role}"] for role in ("leaders", "followers")) > 0
     assert trace_of(2, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
 
 

@@ -201,7 +201,7 @@ class Forwarder:
     def next_request(self, link: Link) -> raft_pb2.ForwardRequest | None:
         """Return what is to be sent on a link next, or None."""
         outgoing = self._outgoing
-        if link is not self._link:
+        if link is not self._link or not (outgoing or self.batches.outgoing):
             return None
         calls: list[raft_pb2.ForwardCall] = []
         length = 0

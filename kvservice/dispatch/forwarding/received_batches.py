@@ -55,7 +55,10 @@ class ReceivedBatches:
         if batch.is_read:
             node = replica.status.node
             if node.reads_at_once or node.confirms_reads_of(self._peer):
+                # There is nothing to share a message with, so the confirmation does not wait for the next turn.
+                self.response = self.response or raft_pb2.ForwardResponse()
                 self.confirm(batch.id)
+                self._flush()
             else:
                 replica.router.read_forwarded(ForwardedBatch(self, batch.id, b""))
             return True

@@ -103,7 +103,7 @@ class SentBatches:
         self._refusals = 0
         """How many refusals have arrived on this link."""
         self._refused_until_s = 0.0
-        self._outgoing: list[raft_pb2.ForwardBatch] = []
+        self.outgoing: list[raft_pb2.ForwardBatch] = []
         """What the link has not taken yet."""
         self._unconfirmed: dict[int, Batch] = {}
         """Reads that wait for the leader, by id."""
@@ -189,14 +189,14 @@ class SentBatches:
             acl_revision=batch.acl_revision,
             databases=len(self._machine.databases),
         )
-        self._outgoing.append(message)
+        self.outgoing.append(message)
         self._link.wake()
         self._watch_for_stall()
         return message.id
 
     def take_outgoing(self) -> list[raft_pb2.ForwardBatch]:
         """Return the messages for the link's next request; hot."""
-        outgoing, self._outgoing = self._outgoing, []
+        outgoing, self.outgoing = self.outgoing, []
         return outgoing
 
     # -- the link -----------------------------------------------------------------------------------------------------
@@ -209,8 +209,8 @@ class SentBatches:
         """Stop sending. Writes that the link has taken keep waiting for their outcome."""
         if self.is_linked:
             self.is_linked = False
-            unsent = {message.id for message in self._outgoing}
-            self._outgoing = []
+            unsent = {message.id for message in self.outgoing}
+            self.outgoing = []
             self.retry_reads(is_forced=True)
             self._retry_writes(lambda batch_id, _sent: batch_id in unsent)
 
@@ -220,7 +220,7 @@ class SentBatches:
         if refused_id := response.refused_id:
             if is_current:
                 self._refusals, self._refused_until_s = response.refusals, self._now() + REFUSED_SECONDS
-                self._outgoing = []
+                self.outgoing = []
                 self.retry_reads(is_forced=True)
             self._retry_writes(lambda batch_id, sent: sent.link is link and batch_id >= refused_id)
         if is_current and (index := response.commit_index):

@@ -85,9 +85,10 @@ class ScriptHost:
         """Build the engine now, so that the first script does not wait for it."""
         _ = self.engine
 
-    def run_lua(self, task: Task, call: Callable[[list[bytes], int], Reply]) -> Reply:
-        """Run a script or function. The simulator replaces this to make scripts pause."""
-        return self.engine.run(task, call)
+    @cached_property
+    def run_lua(self) -> Callable[[Task, Callable[[list[bytes], int], Reply]], Reply]:
+        """Runs a script or function. The simulator replaces this to make scripts pause."""
+        return self.engine.run
 
     # -- for the scheduler and the commands ---------------------------------------------------------------------------
 

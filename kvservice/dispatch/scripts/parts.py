@@ -19,6 +19,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import RoutedCall, Session
+from kvservice.protocol.table import Args
 
 
 class CallInParts(Session):
@@ -43,6 +44,10 @@ class CallInParts(Session):
         """Return what the log is to say of a part: the same as of the whole call."""
         return self.caller.sent_as_of(call)
 
+    def author_of(self, args: Args | None, /) -> Session:
+        """Return the client that has sent a command."""
+        return self.caller.author_of(args)
+
     def deliver(self, replies: list[Reply]) -> None:
         """Take the replies of a part. They are passed on later, because an entry may be half applied now."""
         self._replica.timers.after(0, partial(self._pass_on, replies))
@@ -65,6 +70,7 @@ class CallInParts(Session):
         if caller.is_closed or self._has_lost_leadership:
             self._hand_over()
         else:
+            self.forbids = caller.forbids
             replica.router.enqueue_scripts(replace(self._unanswered, session=self))
 
     def _hand_over(self) -> None:

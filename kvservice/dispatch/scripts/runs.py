@@ -1,7 +1,8 @@
 """Runs one batch of calls with scripts on a draft (state_machine/draft), and collects their replies.
 
 The commands run in order, at one frozen time. A command that contains others, such as EXEC, is taken apart, so that the
-log gets the effect of each.
+log gets the effect of each. Every command that needs Lua runs in ``_run_scripts``, together with those of the same name
+that follow it.
 
 Writes, the memory that they add, and replies are bounded. The batch ends before the command that exceeds a bound, and
 that command runs again in the next batch. Only a command that is too much by itself is refused.
@@ -24,13 +25,12 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
-from kvservice.errors import OutOfMemory, RedanError, RequestError
+from kvservice.errors import OutOfMemory, RedanError, RequestError, forget_frames
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
-from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.scripting.engine import Engine, is_stopped
 from kvservice.scripting.task import Task
@@ -57,8 +57,9 @@ class ScriptsHost(Host, Protocol):
     def engine(self) -> Engine:
         """The Lua engine."""
 
-    def run_lua(self, task: Task, call: Callable[[list[bytes], int], Reply]) -> Reply:
-        """Run a script or function."""
+    @property
+    def run_lua(self) -> Callable[[Task, Callable[[list[bytes], int], Reply]], Reply]:
+        """Runs a script or function."""
 
     def check_flags(self, work: Work, *, is_short_of_memory: bool) -> None:
         """Raise RedanError if the flags of a script or function do not let it run here and now."""
@@ -79,7 +80,11 @@ class ScriptRuns:
         """How many such commands have started so far. FUNCTION LOAD counts again when its library is compiled."""
         self.is_loading = False
         """Whether FUNCTION LOAD is running the top level of its library."""
+        self.prepared: Work | None = None
+        """The script for which ``commands`` is set up. The scheduler resets it after a pause."""
         self._replies_bytes_left = 0
+        self._undo_to = 0, 0
+        """The number of writes, and ``_replies_bytes_left``, before the client's command that is running."""
 
     def run(self, calls: list[Call], done: list[list[Reply]], *, is_short_of_memory: bool) -> None:
         """Append the replies of each call to ``done``, as far as the commands fit into one batch."""
@@ -90,31 +95,31 @@ class ScriptRuns:
         self.commands.begin_batch(admitted_bytes, is_short_of_memory=is_short_of_memory)
         # No client could be sent more at once.
         self._replies_bytes_left = max(config.script_memory_max, config.output_buffer_bytes_max)
-        is_first = True
         for call in calls:
             replies: list[Reply] = []
             done.append(replies)
             written_before_call = len(draft.writes)
-            specs = call.specs
-            for args in call.commands:
-                spec = specs[len(replies)]
-                if not is_first:
+            while (at := len(replies)) < len(call.commands):
+                if at or len(done) > 1:
                     pause()
-                written, bytes_left = len(draft.writes), self._replies_bytes_left
+                spec = call.specs[at]
+                self._undo_to = len(draft.writes), self._replies_bytes_left
                 try:
-                    replies.append(self._run(call, call.db, spec, args))
+                    if spec.is_script and spec.take_apart is None:
+                        self._run_scripts(call, call.db, spec, _of_one_name(call, at), replies)
+                    else:
+                        replies.append(self._run(call, call.db, spec, call.commands[at]))
                 except Exception as error:
                     if isinstance(error, NoRoom) and len(done) > 1:
                         # A call is split only if it is too much for a batch of its own.
                         draft.rewind(written_before_call)
                         done.pop()
                         return
+                    written, self._replies_bytes_left = self._undo_to
                     draft.rewind(written)
-                    if isinstance(error, NoRoom) and not is_first:
+                    if isinstance(error, NoRoom) and replies:
                         return
-                    self._replies_bytes_left = bytes_left
-                    replies.append(self._refuse(spec, args, error))
-                is_first = False
+                    replies.append(self._refuse(spec, call.commands[len(replies)], error))
 
     def _refuse(self, spec: CommandSpec, args: Args, error: Exception) -> Reply:
         """Return the reply to a command whose writes were undone. Its watch ends all the same, as with any EXEC."""
@@ -126,40 +131,123 @@ class ScriptRuns:
         self._machine.on_defect(spec, error)
         return ErrorReply(InternalError.not_applied(spec, error))
 
-    def _run(self, call: Call, db: int, spec: CommandSpec, args: Args, slot: int | None = None) -> Reply:
-        """Run a command of a client; hot. ``slot``: with shards, that of the command around it. Raise NoRoom."""
+    def _slot_of(self, spec: CommandSpec, args: Args, outer: int | None) -> int | ErrorReply:
+        """With shards, return the slot of a command or of the one around it, or why this shard refuses the command."""
+        # The log would refuse these writes too, but only after the client has been told that they were done.
+        try:
+            slot = checked_slot(self._shards, spec, args, self._machine.tables.level)
+        except RedanError as error:
+            self._stats.rejected(spec, error)
+            return ErrorReply(error)
+        return max(slot, NO_SLOT if outer is None else outer)
+
+    def _run(self, call: Call, db: int, spec: CommandSpec, args: Args, outer_slot: int | None = None) -> Reply:
+        """Run a command that needs no Lua itself. Raise NoRoom."""
         if spec is ANSWERED:
             return args[0]
-        if self._shards.owned is not None:
-            # The log would refuse these writes too, but only after the client has been told that they were done.
-            try:
-                own_slot = checked_slot(self._shards, spec, args, self._machine.tables.level)
-                slot = max(own_slot, NO_SLOT if slot is None else slot)
-            except RedanError as error:
-                self._stats.rejected(spec, error)
-                return ErrorReply(error)
+        slot = None if self._shards.owned is None else self._slot_of(spec, args, outer_slot)
+        if isinstance(slot, ErrorReply):
+            return slot
         draft = self._draft
         draft.catch_up()
         draft.context.db = draft.context.databases[db]
-        if spec.take_apart is None and not spec.is_script:
+        if spec.take_apart is None:
             return self._within_bound(self.commands.run(spec, args))
         started_ns = perf_counter_ns()
         self.commands.last_error = None
         try:
-            if spec.take_apart is not None:
-                reply = self._run_inside(call, db, spec.take_apart(draft.context, args), slot)
-            else:
-                reply = self._within_bound(self._run_script(call.session, spec, args, slot))
+            reply = self._run_inside(call, db, spec.take_apart(draft.context, args), slot)
         except RedanError as error:
             reply = ErrorReply(error)
+        self._count(call, spec, args, reply, started_ns)
+        return reply
+
+    def _run_scripts(
+        self,
+        call: Call,
+        db: int,
+        spec: CommandSpec,
+        scripts: list[Args],
+        replies: list[Reply],
+        outer_slot: int | None = None,
+    ) -> None:
+        """Run commands of one name that need Lua, and append their replies. Raise NoRoom. Hot path.
+
+        A script is looked up, and its flags are checked, only the first time. A wrapper passes one at a time.
+        """
+        draft, commands, run_lua = self._draft, self.commands, self._host.run_lua
+        context, has_shards, seed = draft.context, self._shards.owned is not None, self._machine.index << 20
+        known: dict[tuple[bytes, bytes], Work] = {}
+        for position, args in enumerate(scripts):
+            written = len(draft.writes)
+            if position:
+                pause()
+                self._undo_to = written, self._replies_bytes_left
+            slot = self._slot_of(spec, args, outer_slot) if has_shards else None
+            if isinstance(slot, ErrorReply):
+                replies.append(slot)
+                continue
+            started_ns = perf_counter_ns()
+            # The previous script may have selected another database.
+            context.db, commands.has_written, commands.last_error = context.databases[db], False, None
+            try:
+                work = known.get((args[1], args[2]))
+                if work is None or len(args) < 3 + len(work.keys):
+                    work = known[args[1], args[2]] = self._work_of(spec, args)
+                self.running = args
+                self.started_count += 1
+                if work.job is RUN:
+                    if work is not self.prepared or has_shards:
+                        commands.begin_script(call.session, work, slot)
+                        self.prepared = work
+                    end, its_seed = 3 + len(work.keys), seed + self.started_count % (1 << 20)
+                    reply = run_lua(
+                        Task(work.source, work.function, args[3:end], args[end:], 0, its_seed), commands.call
+                    )
+                    if type(reply) is ErrorReply:
+                        reply = self._failed(reply, written)
+                else:
+                    reply = self._examine(work)
+                if work.settle is not None:
+                    # It changes which scripts and functions there are.
+                    known.clear()
+                    reply, writes = work.settle(reply)
+                    self._defer(writes)
+            except RedanError as error:
+                forget_frames(error)
+                reply = ErrorReply(error)
+            finally:
+                self.running, self.is_loading = None, False
+            self._count(call, spec, args, self._within_bound(reply), started_ns)
+            replies.append(reply)
+
+    def _work_of(self, spec: CommandSpec, args: Args) -> Work:
+        """Find the script or function of a command, and check its flags. Raise RedanError."""
+        self._draft.catch_up()
+        work: Work | ErrorReply = self._draft.read(spec, args)  # type: ignore[assignment]  # see CommandSpec.is_script
+        if isinstance(work, ErrorReply):
+            raise work.cause
+        if work.flags is not None:
+            self._host.check_flags(work, is_short_of_memory=self.commands.is_short_of_memory)
+        return work
+
+    def _failed(self, reply: ErrorReply, written: int) -> ErrorReply:
+        """Undo a script that was stopped, and return its error. ``written``: the number of writes before it."""
+        if is_stopped(reply):
+            self._draft.rewind(written)
+        elif self.commands.has_written:
+            return ErrorReply(FailedAfterWrites.of(reply.cause))
+        return reply
+
+    def _count(self, call: Call, spec: CommandSpec, args: Args, reply: Reply, started_ns: int) -> None:
+        """Add a command that has run to the statistics and the slow log. Hot path."""
         ended_ns = perf_counter_ns()
         spent_ns = ended_ns - started_ns
         self._stats.ran(spec, 1, spent_ns, (ended_ns - call.arrived_ns) // 1000)
         if spent_ns >= self._meter.watched_ns:
-            self._meter.note_slow(spec, args, spent_ns // 1000, call.session)
+            self._meter.note_slow(spec, args, spent_ns // 1000, call.session.author_of(args))
         if type(reply) is ErrorReply:
             self._count_failure(spec, reply.cause)
-        return reply
 
     def _count_failure(self, spec: CommandSpec, error: RedanError) -> None:
         """Count a failed script. An error that it passes on from a command is in the error statistics already."""
@@ -187,6 +275,8 @@ class ScriptRuns:
             elif spec.inside is not None and spec.deny_oom and self.commands.is_short_of_memory:
                 # A Txn with a request id: the flags of its wrapper did not let admission check the memory.
                 several.replies.append(ErrorReply(OutOfMemory()))
+            elif spec.is_script and spec.take_apart is None:
+                self._run_scripts(call, db, spec, [args], several.replies, slot)
             else:
                 several.replies.append(self._run(call, db, spec, args, slot))
             pause()
@@ -200,39 +290,6 @@ class ScriptRuns:
         for args in writes:
             self._draft.defer(args)
         self.commands.check_written()
-
-    def _run_script(self, session: Session, spec: CommandSpec, args: Args, slot: int | None) -> Reply:
-        """Run a command that needs Lua; hot. Raise RedanError and NoRoom."""
-        work: Work | ErrorReply = self._draft.read(spec, args)  # type: ignore[assignment]  # see CommandSpec.is_script
-        if isinstance(work, ErrorReply):
-            return work
-        if work.flags is not None:
-            self._host.check_flags(work, is_short_of_memory=self.commands.is_short_of_memory)
-        self.running = args
-        self.started_count += 1
-        try:
-            answer = self._evaluate(session, work, slot) if work.job is RUN else self._examine(work)
-        finally:
-            self.running, self.is_loading = None, False
-        settle: Callable[[object], tuple[Reply, list[Args]]] | None = work.settle
-        if settle is None:
-            return answer
-        reply, writes = settle(answer)
-        self._defer(writes)
-        return reply
-
-    def _evaluate(self, session: Session, work: Work, slot: int | None) -> Reply:
-        host, commands, draft = self._host, self.commands, self._draft
-        written = len(draft.writes)
-        commands.begin_script(session, work, slot)
-        seed = (self._machine.index << 20) + self.started_count % (1 << 20)
-        reply = host.run_lua(Task(work.source, work.function, work.keys, work.arguments, seed=seed), commands.call)
-        if type(reply) is ErrorReply:
-            if is_stopped(reply):
-                draft.rewind(written)
-            elif commands.has_written:
-                return ErrorReply(FailedAfterWrites.of(reply.cause))
-        return reply
 
     def _examine(self, work: Work) -> Reply:
         """Compile a script, or load libraries; return what ``Work.settle`` takes."""
@@ -250,3 +307,12 @@ class ScriptRuns:
         except RedanError as error:
             return ErrorReply(error)
         return libraries  # type: ignore[return-value]  # not a reply yet
+
+
+def _of_one_name(call: Call, start: int) -> list[Args]:
+    """Return the commands of a call from a position on, as long as they have the same name."""
+    specs = call.specs
+    end = start + 1 if call.spec is None else len(specs)
+    while end < len(specs) and specs[end] is specs[start]:
+        end += 1
+    return call.commands[start:end]

@@ -92,6 +92,8 @@ class ScriptScheduler:
         self.is_slice_over: Callable[[], bool] = self._is_time_up
         self.pause_seconds = 0.0
         """The simulator and tests set these two, so that no run depends on a real clock."""
+        self.close_groups: Callable[[], None] = lambda: None
+        """Completes the waiting calls that still take scripts (dispatch/scripts/shared_calls)."""
         self._runner = runner
         self._router = router
         self._timers = timers
@@ -168,6 +170,7 @@ class ScriptScheduler:
                 self._timers.after(POLL_SECONDS, self._poll)
             return True
         batch = Batch()
+        self.close_groups()
         calls, self._waiting = self._waiting, []
         batch.calls = self._router.without_left(calls)
         if batch.calls:
@@ -187,6 +190,7 @@ class ScriptScheduler:
 
     def take_waiting(self) -> list[Call]:
         """Return the waiting calls, except those whose replies would overtake those of the running batch."""
+        self.close_groups()
         calls = self._waiting
         running = set() if self._running is None else {call.session for call in self._running.calls}
         self._waiting = [call for call in calls if call.session in running]
@@ -208,7 +212,7 @@ class ScriptScheduler:
         if not self._may_go_on(batch):
             return
         batch.stamp_ms, batch.done = node.now_ms, []
-        has_transaction = any(spec.inside is not None for call in batch.calls for spec in call.specs)
+        has_transaction = any(spec.inside is not None for call in batch.calls for spec in set(call.specs))
         self._draft.begin(batch.stamp_ms, follows_watches=has_transaction)
         work = partial(self._runs.run, batch.calls, batch.done, is_short_of_memory=is_short)
         began_s = self._timers.now()
@@ -217,6 +221,8 @@ class ScriptScheduler:
 
     def _run_slice(self, batch: Batch, go_on: Callable[[], bool], length_ns: int) -> bool:
         """Run a slice, and send the batch off if it is the last; return whether the batch has paused."""
+        # MONITOR, permissions and the eviction policy may have changed since the last slice.
+        self._runs.prepared = None
         with self._draft.open():
             self._until_ns = perf_counter_ns() + length_ns
             is_paused = go_on()
@@ -312,6 +318,7 @@ class ScriptScheduler:
         del calls[len(done) :]
         call = calls[-1]
         if len(done[-1]) < len(call.commands):
+            self.close_groups()
             later = [each for each in self._waiting if each.session is call.session]
             self._waiting = [each for each in self._waiting if each.session is not call.session]
             calls[-1] = self._host.first_part(call, len(done[-1]), later)

@@ -56,7 +56,8 @@ def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
         return NO_KEY
     if selector.has_all_keys or not spec.needs_leader:
         return EVERY_KEY
-    if spec.find_keys is not None:
+    # Of the commands that count their keys, compiled code parses only scripts.
+    if spec.find_keys is not None and not spec.is_script:
         return NO_KEY
     access = _most_access(spec)
     patterns = [pattern for pattern, allowed in selector.keys.items() if allowed & access == access]

@@ -284,5 +284,5 @@ class Rights:
         if not is_noted:
             return found.error(session.user)
         context = "lua" if in_script else "multi" if session.transaction is not None else "toplevel"
-        self.log.note(found.reason, context, found.name, session.user, self._describe(session))
+        self.log.note(found.reason, context, found.name, session.user, self._describe(session.author_of(None)))
         return found.error(session.user)

@@ -37,7 +37,7 @@ class Client:
         self.lent: list[tuple[int, bool]] = []
         self.is_lost = False
         self.protocol = 2
-        self.db, self.watch = 0, b""
+        self.db, self.watch, self.user = 0, b"", b"default"
         self.last_active_s = 0.0
         self.last_name = b""
         self.transport = bench.front.add(ours, self)
@@ -48,7 +48,7 @@ class Client:
     def data_received(self, text: bytes) -> None:
         self.handed_over += text
 
-    def add_pending_batches(self, count: int, is_round: bool) -> None:
+    def add_pending_batches(self, count: int, is_round: bool, _are_scripts: bool) -> None:
         self.lent.append((count, is_round))
 
     def eof_received(self) -> bool:
@@ -80,7 +80,7 @@ class Bench:
         self.db = Database(0, Clock())
 
     def poll(self, reads: int, may_write: bool = True) -> tuple[object, ...]:
-        *batches, self.scripts, served = self.front.poll([self.db], reads, may_write, 1000, 1000, 1000, 7.5, 0)
+        *batches, served = self.front.poll([self.db], reads, may_write, 1000, 1000, 1000, 7.5, 0)
         return *batches, served
 
     def run(self, group: object) -> tuple[list[object], list[object]]:
@@ -226,16 +226,3 @@ def test_pings_are_answered_without_a_leader_but_never_before_earlier_replies(be
     assert client.handed_over == b"*1\r\n$4\r\nPING\r\n"
     bench.run(writes)
     assert client.socket.recv(100) == b"+OK\r\n"
-
-
-def test_single_scripts_of_idle_clients_are_collected_in_one_poll(bench):
-    first, second, pipelining = Client(bench), Client(bench), Client(bench)
-    scripts = [b"evalsha", b"0" * 40, b"0"], [b"FCALL", b"f", b"1", b"key"]
-    first.ask(*scripts[0])
-    second.ask(*scripts[1])
-    pipelining.socket.sendall(2 * encode_command(scripts[0]))
-    bench.poll(front_module.AT_ONCE)
-    assert bench.scripts == [
-        (client, [args], encode_command(args)) for client, args in zip((first, second), scripts, strict=True)
-    ]
-    assert (first.handed_over, pipelining.handed_over) == (b"", 2 * encode_command(scripts[0]))

@@ -125,3 +125,20 @@ def test_scripts_that_the_next_leader_lacks_run_once_and_in_order(cluster, next_
     cluster.tell_all()
     cluster.settle()
     assert (first.taken(), second.taken()) == ([1, b"2"], [2])
+
+
+def test_a_followers_client_gets_busy_while_the_script_of_another_runs_away(cluster):
+    leader = cluster.benches["n1"]
+    leader.replica.router.scripts.is_slice_over, leader.replica.router.scripts.pause_seconds = lambda: True, 0.001
+    runaway, other = connect(cluster, 2)
+    submit(cluster, runaway, [b"EVAL", b"while true do end", b"0"])
+    propose(cluster)
+    submit(cluster, other, COUNT)
+    link, _calls = propose(cluster)
+    for _ in range(5):
+        leader.now_s += 3
+        leader.fire_timers()
+    cluster.turn()
+    link.carry()
+    assert other.taken()[0].cause.resp_prefix == "BUSY"
+    leader.replica.router.scripts.drop()

@@ -1,0 +1,207 @@
+"""The compiled front runs the scripts of many clients as one call, and each client gets what it would get alone."""
+
+from random import Random
+
+import pytest
+
+from kvservice.dispatch.scripts import commands
+from kvservice.gateway.gate import is_built
+from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.tables.scripts import script_digest
+from replication.errors import OutcomeUnknown
+from tests.kvservice.gateway.test_front_twin import counted, make_node  # noqa: F401
+
+pytestmark = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+
+COUNT = b"return redis.call('INCR', KEYS[1])"
+FILL = b"redis.call('SET', KEYS[1] .. 'fill', string.rep('x', 6000)) " + COUNT
+RUNAWAY = b"redis.call('INCR', KEYS[1]) while true do end"
+LIBRARY = b"#!lua name=l\nredis.register_function('count', function(KEYS) %b end)" % COUNT
+SCRIPTS = [
+    [b"EVAL", COUNT], [b"evalsha", script_digest(COUNT)], [b"FCALL", b"count"], [b"EVALSHA", b"0" * 40],
+    [b"EVAL", b"redis.call('SELECT', 2) " + COUNT], [b"EVAL", b"#!lua flags=no-writes\n" + COUNT], [b"EVAL", FILL],
+    [b"EVAL", b"redis.call('INCR', KEYS[1]) error('no')"], [b"EVAL", b"return redis.call('GET', 'private')"],
+    [b"EVAL", b"redis.setresp(3) return {1, {double=0.5}, {map={a=true}}, {err='E x'}, {ok='fine'}, false}"],
+    [b"EVAL", b"redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[1], string.rep('x', 20000))"],
+]  # fmt: skip
+
+
+@pytest.fixture
+def new_node(make_node, monkeypatch):  # noqa: F811
+    """Return nodes on which FILL fits into an entry once."""
+    monkeypatch.setattr(commands, "WRITTEN_BYTES_MAX", 10_000)
+
+    def new(has_front=True, **settings):
+        node = make_node(has_front=has_front, **settings)
+        node.connect().send([[b"FUNCTION", b"LOAD", LIBRARY], [b"SCRIPT", b"LOAD", COUNT]])
+        node.ask(node.connect(), "ACL SETUSER ann on nopass ~k* +@all")
+        return node
+
+    return new
+
+
+def script(source, key=b"k"):
+    return [b"EVAL", source, b"1", key]
+
+
+def finish(node, rounds=5):
+    for _ in range(rounds):
+        node.settle()
+        node.bench.fire_timers()
+    node.settle()
+
+
+def replies_to_random_scripts(node, seed):
+    """Each client has its own key, so its replies do not depend on how the clients are interleaved."""
+    rng, clients = Random(seed), [node.connect() for _ in range(6)]
+    for client, line in zip(clients, ("AUTH ann x", "AUTH ann x", "HELLO 3", "SELECT 1"), strict=False):
+        node.ask(client, line)
+    for _ in range(40):
+        for number in rng.choices(range(len(clients)), k=12):
+            key = b"k%d" % number
+            sent = [[*rng.choice(SCRIPTS[: rng.choice([1, 3, 99])]), b"1", key] for _ in range(rng.choice([1, 1, 3]))]
+            data = encode_commands([[b"INCR", key]] if rng.random() < 0.1 else sent)
+            cut = rng.choice([0, 0, 0, rng.randrange(len(data))])
+            for piece in filter(None, (data[:cut], data[cut:])):
+                clients[number].send_bytes(piece)
+            if rng.random() < 0.4:
+                node.turn()
+            if rng.random() < 0.15:
+                node.bench.commit()
+            if rng.random() < 0.04:
+                node.bench.lead("n1", node.bench.node.term + 1, is_leader=True)
+        finish(node, 30)
+        yield [client.taken() for client in clients]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_concurrent_random_scripts_get_the_replies_of_the_python_fallback(new_node, seed):
+    front, python = new_node(), new_node(has_front=False)
+    assert [*replies_to_random_scripts(front, seed)] == [*replies_to_random_scripts(python, seed)]
+    assert not front.bench.replica.this_node.calls
+
+
+@pytest.mark.parametrize("login", ["PING", "AUTH ann x", "SELECT 1"])
+@pytest.mark.parametrize("start", SCRIPTS[:3])
+def test_scripts_that_arrive_during_a_commit_are_one_call_and_are_counted_each(new_node, start, login):
+    node = new_node()
+    clients = [node.connect() for _ in range(5)]
+    for client in clients:
+        node.ask(client, login)
+        client.connection.parsed_bytes = 0
+    for client in clients:
+        client.send([[*start, b"1", b"k"]])
+        node.turn()
+    node.bench.commit()
+    node.turn()
+    [(_entry, batch)] = node.bench.node.queued
+    assert [len(call.commands) for call in batch.calls] == [4]
+    node.settle()
+    assert [client.taken() for client in clients] == [b":%d\r\n" % number for number in range(1, 6)]
+    assert not any(client.connection.parsed_bytes for client in clients)
+    assert counted(node)[start[0].decode().lower()] == (5, 0)
+
+
+def test_a_client_behind_a_runaway_script_gets_busy_and_kill_undoes_only_that_script(new_node):
+    node = new_node(busy_reply_threshold=1000)
+    node.bench.replica.router.scripts.is_slice_over = lambda: True
+    node.bench.replica.router.scripts.pause_seconds = 0.001
+    before, runaway, after, late = (node.connect() for _ in range(4))
+    for client, source in ((before, COUNT), (runaway, RUNAWAY), (after, COUNT)):
+        client.send([script(source)])
+    finish(node)
+    late.send([script(COUNT)])
+    runaway.send([script(COUNT)])
+    node.bench.now_s += 2
+    finish(node)
+    assert late.taken().startswith(b"-BUSY")
+    assert node.ask(late, "SCRIPT KILL") == b"+OK\r\n"
+    finish(node, 20)
+    assert (before.taken(), after.taken()) == (b":1\r\n", b":2\r\n")
+    assert runaway.taken() == b"-ERR Script killed by user with SCRIPT KILL.\r\n:3\r\n"
+
+
+def test_a_monitor_that_connects_between_two_scripts_of_a_call_sees_the_second(new_node):
+    node = new_node()
+    scheduler = node.bench.replica.router.scripts
+    scheduler.is_slice_over, scheduler.pause_seconds = lambda: scheduler.running_script is None, 0.001
+    for key in (b"first", b"second"):
+        node.connect().send([script(COUNT, key)])
+    node.turn()
+    node.ask(monitor := node.connect(), "MONITOR")
+    finish(node)
+    assert monitor.taken().endswith(b'"INCR" "second"\r\n')
+
+
+def test_the_slow_log_names_the_client_of_each_script_of_a_call_that_runs_in_parts(new_node):
+    node = new_node()
+    clients = {name: node.connect() for name in (b"a", b"b", b"c")}
+    for name, client in clients.items():
+        client.connection.name, client.connection.address = name, "127.0.0.1:1"
+        client.send([script(FILL, name)])
+    node.ask(node.connect(), "CONFIG SET slowlog-log-slower-than 0")
+    finish(node)
+    logged = [(each.args[3], each.name) for each in node.bench.stats.slowlog.newest(99) if each.args[0] == b"EVAL"]
+    assert sorted(logged) == [(name, name) for name in clients]
+
+
+def test_an_unknown_outcome_reaches_only_the_clients_of_its_entry(new_node):
+    node = new_node()
+    clients = [node.connect() for _ in range(2)]
+    for client in clients:
+        client.send([script(FILL)])
+    node.settle()
+    node.bench.fire_timers()
+    node.turn()
+    assert clients[0].taken() == b":1\r\n"
+    node.bench.refuse(OutcomeUnknown(0, 0, "timeout"))
+    finish(node)
+    assert clients[1].taken().startswith(b"-UNKNOWN")
+    assert [client.connection.is_in_doubt for client in clients] == [False, True]
+
+
+def test_a_waiting_group_runs_with_the_newest_permissions_and_the_acl_log_names_the_client(new_node):
+    node = new_node()
+    ann, admin = node.connect(), node.connect()
+    node.ask(ann, "AUTH ann x", "CLIENT SETNAME worker")
+    assert node.ask(ann, "EVAL return(1) 1 private").startswith(b"-NOPERM")
+    admin.send([b"ACL SETUSER ann -incr".split()])
+    node.turn()
+    ann.send([script(COUNT)])
+    finish(node)
+    assert b"no permissions to run the 'incr' command" in ann.taken()
+    assert b"name=worker" in node.ask(admin, "ACL LOG 1")
+
+
+def test_a_long_reply_keeps_its_place_among_the_short_ones_of_its_client(new_node):
+    node = new_node()
+    client, other = node.connect(), node.connect()
+    for sender, source in ((client, b"return string.rep('x', 150000)"), (other, COUNT), (client, COUNT)):
+        sender.send([script(source)])
+        node.turn()
+    finish(node)
+    assert (client.taken(), other.taken()) == (b"$150000\r\n%b\r\n:2\r\n" % (b"x" * 150000), b":1\r\n")
+
+
+@pytest.mark.parametrize("closer", ["client", "node"])
+def test_a_connection_that_closes_gracefully_gets_the_replies_to_its_scripts(new_node, closer):
+    node = new_node()
+    client = node.connect()
+    client.send([script(COUNT)])
+    client.leave() if closer == "client" else client.connection.close()
+    node.settle()
+    assert (client.taken(), client.connection.is_closed) == (b":1\r\n", True)
+
+
+def test_a_client_that_sends_faster_than_its_scripts_commit_is_slowed_down(new_node):
+    node = new_node()
+    client = node.connect()
+    for _ in range(100):
+        client.send([script(COUNT)])
+    [shared] = node.bench.replica.this_node.calls.values()
+    assert len(shared.clients()) == 64
+    for _ in range(3):
+        node.gate._poll()
+        finish(node)
+    assert client.taken() == b"".join(b":%d\r\n" % number for number in range(1, 101))
