@@ -1,4 +1,4 @@
-"""A command's function is called in ``Machine.call`` and in its compiled counterpart, and nowhere else.
+"""A command's function is called in ``Machine.call`` and in its compiled counterparts, and nowhere else.
 
 Likewise, only ``Session`` changes its count of pending submissions.
 """
@@ -62,11 +62,15 @@ def test_python_code_calls_a_command_in_one_place() -> None:
     assert found - WRAPPERS == {"state_machine/machine.py:Machine.call"}
 
 
-def test_compiled_code_calls_a_command_in_one_place() -> None:
+def test_compiled_code_calls_a_command_in_one_place_for_scripts_and_one_for_the_rest() -> None:
     use = re.compile(r"(?:spec|command)\w*(?:\[[^]]*\])?\.(?:run|start|begin)\b.*")
     found = [(name, match) for name, text in sources(".pyx", ".pxi") for match in use.findall(text)]
-    assert {name for name, _match in found} == {"state_machine/spec_table.pyx"}
-    assert [match for _name, match in found if "(" in match] == ["spec.run)(context, args)"]
+    assert {name for name, _match in found} == {
+        "state_machine/spec_table.pyx",
+        "dispatch/scripts/commands_compiled.pyx",
+    }
+    calls = sorted(match for _name, match in found if "(" in match)
+    assert calls == ["spec.run(self.context, args)", "spec.run)(context, args)"]
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ cdef object _put_fields(object ctx, object db, object fields, object args):
     if <int>fields.encoding == SMALL_HASH:
         for at in range(2, len(args)):
             longest = max(longest, len(<bytes>args[at]))
-        limits = ctx.thresholds
+        limits = thresholds_of(ctx)
         if len(fields) > limits.hash_max_listpack_entries or longest > limits.hash_max_listpack_value:
             fields.encoding = LARGE_HASH
     _close(db, args[1], fields, length_before, cost, len(args) // 2 - 1)
@@ -62,7 +62,7 @@ def _hmget(fallback):
         if count - 2 > NAMED_FIELDS_MAX or not _is_missing_or(ctx.db, args[1], Hash, &found):
             return fallback(ctx, args)
         if found.value == NULL:
-            ctx.missed(args[1])
+            _missed(ctx, args[1])
             return [None] * (count - 2)
         for at in range(3, count):
             for earlier in range(2, at):
@@ -80,7 +80,7 @@ def _hgetall(fallback):
         if not _is_missing_or(ctx.db, args[1], Hash, &found):
             return fallback(ctx, args)
         if found.value == NULL:
-            ctx.missed(args[1])
+            _missed(ctx, args[1])
             return {}
         fields = <object>found.value
         if len(fields) >= READ_MAX:
@@ -103,10 +103,15 @@ cdef int _close_shrunk(object ctx, bytes key, object items, Py_ssize_t length_be
 
 
 cdef int _push_all(object ctx, bytes key, object items, object texts, bint left, Py_ssize_t changes) except -1:
-    cdef Py_ssize_t length_before = len(items)
+    cdef Py_ssize_t length_before = len(items), added_bytes = 0, bytes_max, count_max
     cost = items.cost
     if <int>items.encoding == SMALL_LIST:
-        before_growth(ctx, items, texts)
+        # Mirror list_encodings.before_growth.
+        bytes_max, count_max = limits_of(thresholds_of(ctx).list_max_listpack_size)
+        for text in texts:
+            added_bytes += len(text)
+        if length_before + len(texts) > count_max or <Py_ssize_t>items.listpack_bytes() + added_bytes > bytes_max:
+            items.encoding = LARGE_LIST
     items.push(texts, 0, left)
     return _close(ctx.db, key, items, length_before, cost, changes)
 
@@ -191,7 +196,7 @@ def _sadd(fallback):
         cdef int encoding = members.encoding
         # Job queues register their name with every job. With a limit of 0, even that converts a listpack.
         if encoding == SMALL_SET and len(args) == 3 and members.get(args[2]):
-            return 0 if ctx.thresholds.set_max_listpack_entries else fallback(ctx, args)
+            return 0 if thresholds_of(ctx).set_max_listpack_entries else fallback(ctx, args)
         if encoding != LARGE_SET:
             return fallback(ctx, args)
         cost = members.cost

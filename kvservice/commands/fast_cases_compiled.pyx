@@ -13,14 +13,15 @@ from functools import partial
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.list cimport PyList_Append
 from cpython.long cimport PyLong_CheckExact
-from kvservice.commands.base.collections_compiled cimport changeable
+from kvservice.commands.base.collections_compiled cimport changeable, thresholds_of
 from kvservice.keyspace.database_compiled cimport (
-    Found, Pending, changed_in_place, commit, find, is_unobserved, nothing_pending, set_expiry, spells_integer, store,
+    Found, Pending, changed_in_place, commit, find, is_unobserved, nothing_pending, remove_any, set_expiry,
+    spells_integer, store, string_cost,
 )
 from libc.math cimport INFINITY, isnan
 
 from kvservice.commands.base import list_encodings
-from kvservice.commands.base.list_encodings import after_shrinking, before_growth
+from kvservice.commands.base.list_encodings import after_shrinking, limits_of
 from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE
@@ -35,6 +36,10 @@ from kvservice.commands.sorted_sets.scores import bound_of, score_of
 
 cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(long long left, long long right, long long* total) noexcept nogil
+
+cdef enum:
+    # DEL looks up so many keys before it removes one. Python has a loop for more.
+    DELETED_MAX = 16
 
 cdef long long LIFETIME_MAX = 1_000_000_000_000
 """In seconds or ms. An expiry time this far ahead cannot overflow."""
@@ -74,6 +79,15 @@ cdef inline bint _is_word(bytes word, bytes letters) noexcept:
 
 cdef inline bint _may_change(object db, bytes key, Found* found) except -1:
     return find(db, key, found) and is_unobserved(db, key)
+
+
+cdef int _missed(object ctx, object key) except -1:
+    """Mirror ``Context.missed``."""
+    if ctx.on_miss is None:
+        ctx.misses += 1
+    else:
+        ctx.missed(key)
+    return 0
 
 
 # -- strings and any key ------------------------------------------------------------------------------------------
@@ -166,13 +180,63 @@ def _increment(int sign, fallback):
     return run
 
 
+def _get(fallback):
+    def run(ctx, args):
+        cdef Found found
+        if not _is_missing_or(ctx.db, args[1], bytes, &found):
+            return fallback(ctx, args)
+        return _read(ctx, args[1], &found)
+
+    return run
+
+
+def _delete(fallback):
+    def run(ctx, args):
+        cdef Found found
+        cdef list stored = []
+        cdef Py_ssize_t at, count = len(args), removed = 0
+        db = ctx.db
+        if count - 1 > DELETED_MAX:
+            return fallback(ctx, args)
+        for at in range(1, count):
+            if not _may_change(db, args[at], &found):
+                return fallback(ctx, args)
+            if found.value != NULL:
+                # Before feature level 3, the fallback's own paths differ in what they tell blocked clients of a string.
+                if count > 2 and string_cost(found.value) >= 0 and db.blocked_clients is not None:
+                    return fallback(ctx, args)
+                stored.append(args[at])
+        for key in stored:
+            removed += _delete_one(db, key)
+        return removed
+
+    return run
+
+
+cdef int _delete_one(object db, bytes key) except -1:
+    """Mirror ``Database.delete`` for an unobserved key that has not expired."""
+    cdef Found found
+    cdef Pending pending = nothing_pending()
+    find(db, key, &found)
+    if found.value == NULL:
+        return 0
+    value = <object>found.value
+    remove_any(db, &pending, &found, key)
+    pending.changes += 1
+    commit(db, &pending)
+    blocked_clients = db.blocked_clients
+    if blocked_clients is not None and blocked_clients.is_affected_by(value):
+        blocked_clients.lost(db.index, key)
+    return 1
+
+
 def _exists(fallback):
     def run(ctx, args):
         cdef Found found
         if len(args) != 2 or not find(ctx.db, args[1], &found):
             return fallback(ctx, args)
         if found.value == NULL:
-            ctx.missed(args[1])
+            _missed(ctx, args[1])
             return 0
         ctx.hits += 1
         return 1
@@ -188,13 +252,47 @@ cdef inline bint _is_missing_or(object db, bytes key, object wanted, Found* foun
     return find(db, key, found) and (found.value == NULL or type(<object>found.value) is wanted)
 
 
+cdef object _read(object ctx, object key, const Found* found):
+    """Count a hit or a miss; return the value, or None."""
+    if found.value == NULL:
+        _missed(ctx, key)
+        return None
+    ctx.hits += 1
+    return <object>found.value
+
+
+def _length(wanted, fallback):
+    def run(ctx, args):
+        cdef Found found
+        if not _is_missing_or(ctx.db, args[1], wanted, &found):
+            return fallback(ctx, args)
+        collection = _read(ctx, args[1], &found)
+        return 0 if collection is None else len(collection)
+
+    return run
+
+
+def _element(wanted, bint is_test, fallback):
+    def run(ctx, args):
+        """HGET or ZSCORE; with ``is_test``, HEXISTS."""
+        cdef Found found
+        if not _is_missing_or(ctx.db, args[1], wanted, &found):
+            return fallback(ctx, args)
+        collection = _read(ctx, args[1], &found)
+        element = None if collection is None else collection.get(args[2])
+        if is_test:
+            return 0 if element is None else 1
+        return element
+
+    return run
+
+
 cdef object _open(object db, bytes key, object wanted):
     """Return the collection at a key to be changed, or an empty one that is not stored yet; None if it needs Python."""
     cdef Found found
-    collection = changeable(db, key, wanted)
-    if collection is None and find(db, key, &found) and found.value == NULL and is_unobserved(db, key):
-        return wanted()
-    return collection
+    if not _is_missing_or(db, key, wanted, &found) or not is_unobserved(db, key):
+        return None
+    return wanted() if found.value == NULL else <object>found.value
 
 
 cdef int _close(
@@ -204,8 +302,11 @@ cdef int _close(
     cdef Found found
     cdef Pending pending = nothing_pending()
     if not len(collection):
-        db.closed(key, collection, cost_before, changes)
-        return 0
+        find(db, key, &found)
+        if found.value != NULL:
+            pending.changes, pending.size_bytes = changes, collection.cost - cost_before
+            remove_any(db, &pending, &found, key)
+        return commit(db, &pending)
     if length_before:
         return changed_in_place(db, key, collection.cost - cost_before, changes)
     find(db, key, &found)
@@ -228,7 +329,16 @@ COMMANDS = {
     "incrby": partial(_increment, 1),
     "decr": partial(_increment, -1),
     "decrby": partial(_increment, -1),
+    "get": _get,
+    "del": _delete,
+    "unlink": _delete,
     "exists": _exists,
+    "hget": partial(_element, Hash, False),
+    "hexists": partial(_element, Hash, True),
+    "zscore": partial(_element, SortedSet, False),
+    "llen": partial(_length, List),
+    "scard": partial(_length, Set),
+    "zcard": partial(_length, SortedSet),
     "hset": partial(_hset, True),
     "hmset": partial(_hset, False),
     "hincrby": _hincrby,

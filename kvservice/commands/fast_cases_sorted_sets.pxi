@@ -17,7 +17,7 @@ cdef int _put_score(object ctx, bytes key, object members, bytes member, double 
     cdef Py_ssize_t length = len(members)
     cost = members.cost
     if <int>members.encoding == SMALL_SORTED_SET:
-        limits = ctx.thresholds
+        limits = thresholds_of(ctx)
         if is_new and (length >= limits.zset_max_listpack_entries or len(member) > limits.zset_max_listpack_value):
             members.encoding = LARGE_SORTED_SET
         elif score == 0:
@@ -86,7 +86,7 @@ def _zrank(bint from_highest, fallback):
         if len(args) != 3 or not _is_missing_or(ctx.db, args[1], SortedSet, &found):
             return fallback(ctx, args)
         if found.value == NULL:
-            ctx.missed(args[1])
+            _missed(ctx, args[1])
             return None
         members = <object>found.value
         ctx.hits += 1
@@ -171,7 +171,7 @@ def _zrange(bint by_score, bint from_highest, fallback):
         if not _is_missing_or(ctx.db, args[1], SortedSet, &found):
             return fallback(ctx, args)
         if found.value == NULL:
-            ctx.missed(args[1])
+            _missed(ctx, args[1])
             return []
         members = <object>found.value
         cdef Ranks ranks = _ranks_between(members, by_score, low, high)

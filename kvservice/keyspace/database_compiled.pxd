@@ -60,6 +60,8 @@ cdef Py_ssize_t unindexed_keys_max(object db) except -1
 cdef PyObject* allocate_slot(object db, unsigned slot) except NULL
 cdef int set_expiry(object db, object saver, Pending* pending, Found* found, bytes key, long long expiry_ms) except -1
 cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, object key) except -1
+cdef int remove_any(object db, Pending* pending, Found* found, bytes key) except -1
+cdef int replace_by_copy(object db, Found* found, bytes key) except -1
 cdef int commit(object db, Pending* pending) except -1
 cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1
 

@@ -11,7 +11,9 @@ from libc.string cimport memchr, memcmp
 
 from kvservice.keyspace import database
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
-from kvservice.structures.untracked import untracked
+
+cdef extern from "Python.h":
+    void PyObject_GC_UnTrack(void* container)
 
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
@@ -148,7 +150,9 @@ cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
         db.values = NO_VALUES.copy()
     cdef list values = db.values
     if values[slot] is EMPTY_SLOT:
-        values[slot] = untracked({})
+        values[slot] = {}
+        # Mirror structures/untracked.
+        PyObject_GC_UnTrack(list_item(<PyObject*>values, slot))
     return list_item(<PyObject*>values, slot)
 
 
@@ -213,13 +217,11 @@ cdef int commit(object db, Pending* pending) except -1:
 cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
     """Finish the change of a stored, unobserved collection that is not empty, as ``Database.closed`` does."""
     db.changes += changes
-    db.bytes_used += growth_bytes
+    if growth_bytes:
+        db.bytes_used += growth_bytes
     if db.blocked_clients is not None:
         db.blocked_clients.filled(db.index, key)
     return 0
-
-
-# -- many keys -----------------------------------------------------------------------------------------------------
 
 
 cdef inline Py_ssize_t _cost(PyObject* value) except -1:
@@ -228,26 +230,47 @@ cdef inline Py_ssize_t _cost(PyObject* value) except -1:
     return cost if cost >= 0 else <Py_ssize_t>(<object>value).cost
 
 
+cdef inline bint _is_small(PyObject* value, Py_ssize_t cost) noexcept:
+    """Return whether a value can leave its key without Python: it needs no lazy free, and is in no index."""
+    return cost <= LARGE_BYTES and type(<object>value) is not ExpiringHash
+
+
+cdef int remove_any(object db, Pending* pending, Found* found, bytes key) except -1:
+    """Do what ``remove`` does while no snapshot runs, but without Python for a small collection too."""
+    cdef Py_ssize_t cost = _cost(found.value)
+    if not _is_small(found.value, cost) or not is_unindexed(db, pending, found):
+        return remove(db, None, pending, found, key)
+    if found.has_expiry:
+        remove_expiry(db, None, pending, found, key)
+    pending.keys -= 1
+    pending.size_bytes -= key_cost(key) + cost
+    del (<dict>found.keys)[key]
+    return 0
+
+
+cdef int replace_by_copy(object db, Found* found, bytes key) except -1:
+    """Mirror ``Database.exchange`` and ``resized``, for a collection in no index and a slot that needs no saving."""
+    value = <object>found.value
+    copy = value.copy()
+    (<dict>found.keys)[key] = copy
+    if growth_bytes := copy.cost - value.cost:
+        db.bytes_used += growth_bytes
+    return 0
+
+
+# -- many keys -----------------------------------------------------------------------------------------------------
+
+
 cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, object value, object expiry_ms) except -1:
     """Give a key a value and an expiry time; each may be None."""
-    cdef Py_ssize_t cost = 0 if found.value == NULL else _cost(found.value)
-    # ``store`` and ``remove`` leave every collection to Python, but only a large one needs lazy free, and only an expiring
-    # hash is in an index.
-    cdef bint is_small = found.value != NULL and cost <= LARGE_BYTES and type(<object>found.value) is not ExpiringHash
+    cdef Py_ssize_t cost
     if value is None:
-        if is_small and is_unindexed(db, pending, found):
-            if found.has_expiry:
-                remove_expiry(db, None, pending, found, key)
-            pending.keys -= 1
-            pending.size_bytes -= key_cost(key) + cost
-            del (<dict>found.keys)[key]
-        elif found.value != NULL:
-            remove(db, None, pending, found, key)
-        return 0
+        return 0 if found.value == NULL else remove_any(db, pending, found, key)
     if <PyObject*>value != found.value:
+        cost = 0 if found.value == NULL else _cost(found.value)
         if type(value) is ExpiringHash:
             db.store(found.slot, key, value)
-        elif is_small:
+        elif found.value != NULL and _is_small(found.value, cost):
             pending.size_bytes += _cost(<PyObject*>value) - cost
             (<dict>found.keys)[key] = value
         else:
@@ -255,8 +278,13 @@ cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, obj
     if expiry_ms is None:
         if found.has_expiry:
             remove_expiry(db, None, pending, found, key)
-    elif not found.has_expiry or found.expiry_ms != <long long>expiry_ms:
+    elif not found.has_expiry:
         set_expiry(db, None, pending, found, key, expiry_ms)
+    elif found.expiry_ms != <long long>expiry_ms:
+        # Both tables share the key's object already, so it need not be inserted again.
+        (<ExpiryTimes>found.expiry_times).put(key, expiry_ms, False)
+        if expiry_ms < db.expiry.bounds[found.slot]:
+            db.expiry.add(found.slot, expiry_ms)
     return 0
 
 
@@ -268,6 +296,8 @@ def exchange_keys(db, dict images not None):
     try:
         for key, (value, expiry_ms) in images.items():
             look_up(<list>db.values, <list>db.expires, slot_at(key, len(key)), key, &found)
+            if value is None and found.value == NULL:
+                continue
             images[key] = (
                 None if found.value == NULL else <object>found.value,
                 <object>found.expiry_ms if found.has_expiry else None,

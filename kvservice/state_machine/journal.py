@@ -66,7 +66,7 @@ class Journal:
         """Each step is its own inverse: it exchanges some keys with their images, or all keys of two databases."""
         self._images: dict[Database, Images] = {}
         """The steps that may still get keys: those after the last flush or SWAPDB."""
-        self._copied: set[Place] = set()
+        self._copied: dict[Database, set[bytes]] = {}
         """The keys among them whose value may be changed in place."""
         self._slots: set[int] = set()
         self._counters: list[tuple[int, int]] = []
@@ -104,6 +104,7 @@ class Journal:
         images = self._images.get(db)
         if images is None:
             images = self._images[db] = {}
+            self._copied[db] = set()
             self._steps.append((db, images))
         if key not in images:
             slot = slot_of(key)
@@ -114,11 +115,10 @@ class Journal:
 
     def open(self, db: Database, key: bytes) -> None:
         """Save a key whose value may be changed in place, or be moved to another key; hot."""
-        place = db.index, key
-        if place in self._copied:
+        if key in self._copied.get(db, ()):
             return
         self.save(db, key)
-        self._copied.add(place)
+        self._copied[db].add(key)
         value = db.values[slot_of(key)].get(key)
         if value is not None and (copy := VALUE_TYPES[type(value)].copied(value)) is not value:
             db.exchange(key, copy)
@@ -128,7 +128,7 @@ class Journal:
         self._replaced.add(db.index)
         self._steps.append((db, other))
         self._images = {}
-        self._copied = set()
+        self._copied = {}
 
     # -- showing and hiding the changes -------------------------------------------------------------------------------
 

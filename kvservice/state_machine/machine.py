@@ -289,12 +289,13 @@ class Machine:
     ) -> list[Reply]:
         """Run commands in order and return their replies; hot.
 
-        This is the only Python code that calls a command's function. ``SpecTable.call`` is its compiled counterpart.
+        This is the only Python code that calls a command's function. Its compiled counterparts are
+        ``SpecTable.call`` and, for scripts, ``PlainCalls.run``.
         ``context`` is the first argument of the functions. With a ``meter``, the commands are counted and timed.
         Fewer replies than commands mean that the next command has to run with a log entry (``TimestampNeeded``).
         """
         if mode is DRAFT:
-            # Every ``redis.call`` comes here, and needs none of the steps below.
+            # A ``redis.call`` needs none of the steps below.
             assert not isinstance(specs, list)
             try:
                 return [specs.run(context, commands[0])]

@@ -11,6 +11,7 @@ from kvservice.keyspace.database_compiled cimport Found, changed_in_place, find,
 
 from kvservice.errors import WrongType
 from kvservice import structures
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 
 cdef object ExpiringHash = structures.ExpiringHash
 
@@ -43,6 +44,11 @@ cdef object changeable(object db, bytes key, object wanted):
     if lookup(db, key, &value) == FOUND and type(<object>value) is wanted and is_unobserved(db, key):
         return <object>value
     return None
+
+
+cdef object thresholds_of(object ctx):
+    """Mirror ``Context.thresholds``. The table is looked up each time, because a draft may replace it by a copy."""
+    return (<dict?>ctx.tables._tables)[ClusterSettings].thresholds
 
 
 def read(ctx, bytes key, wanted):

@@ -7,18 +7,15 @@ Guarantees: the same replies, streams and accounting as the fallback.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from kvservice.commands.base.collections_compiled cimport changeable
+from kvservice.commands.base.collections_compiled cimport changeable, thresholds_of
 from kvservice.keyspace.database_compiled cimport changed_in_place, spells_integer
 from kvservice.structures.entries_compiled cimport Id, id_of, measured, number_of, packed, shown
 from libc.stdint cimport uint64_t
 
-from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.structures import Stream
 from kvservice.structures.stream_nodes import ENTRY_BYTES
 
 cdef object _xadd
-cdef object _tables = None, _settings = None
-"""The settings of the cluster, as the tables of one machine have them."""
 cdef Py_ssize_t _entry_bytes = ENTRY_BYTES
 cdef uint64_t _sequence_max = <uint64_t>-1
 
@@ -40,7 +37,7 @@ cdef Py_ssize_t _id_position(object args, long long* length_max, bint* is_approx
     length_max[0], is_approximate[0] = -1, False
     if _is_mark(word, c"*"):
         return 2
-    if len(args) < 7 or PyBytes_GET_SIZE(word) != 6 or word.upper() != b"MAXLEN":
+    if len(args) < 7 or PyBytes_GET_SIZE(word) != 6 or (word != b"MAXLEN" and word.upper() != b"MAXLEN"):
         return 0
     is_approximate[0] = _is_mark(args[at], c"~")
     at += is_approximate[0] or _is_mark(args[at], c"=")
@@ -52,7 +49,6 @@ cdef Py_ssize_t _id_position(object args, long long* length_max, bint* is_approx
 
 def xadd(ctx, args):
     """Add an entry to a stream, and trim it if that is asked for; answer the entry's id."""
-    global _tables, _settings
     cdef object db = ctx.db, stream, entries, blocks, node, entry_id
     cdef list texts
     cdef Py_ssize_t count = len(args), size = 0, had, node_bytes, entries_max, bytes_max
@@ -70,10 +66,7 @@ def xadd(ctx, args):
     texts = list(args[first:])
     for text in texts:
         size += PyBytes_GET_SIZE(text)
-    if ctx.tables is not _tables:
-        _tables = ctx.tables
-        _settings = _tables.of(ClusterSettings)
-    limits = _settings.thresholds
+    limits = thresholds_of(ctx)
     last = id_of(stream.last_id)
     if not len(blocks) or last.sequence == _sequence_max:
         return _xadd(ctx, args)

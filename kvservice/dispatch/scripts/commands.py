@@ -143,6 +143,7 @@ class ScriptCommands:
         self.is_short_of_memory = is_short_of_memory
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
+        self._update_checks()
 
     def begin_script(self, session: Session, work: Work, slot: int | None = None) -> None:
         """Take the calls of a script from now on; hot. ``slot``: with shards, the only one that it may use."""
@@ -150,9 +151,14 @@ class ScriptCommands:
         self._observer = self._host.observer_for(session)
         self._slot = slot
         self._prefixes = None if session.forbids is None else self._host.prefixes_for(session)
-        is_observed = self._observer is not None
-        self._checks_each = self.is_short_of_memory or session.forbids is not None or is_observed or slot is not None
         self.has_written, self.last_error = False, None
+        self._update_checks()
+
+    def _update_checks(self) -> None:
+        is_restricted = self._prefixes is not None or self._slot is not None
+        self._checks_each = self.is_short_of_memory or is_restricted or self._observer is not None
+        if self._plain_calls is not None:
+            self._plain_calls.update_checks()
 
     def _call(self, args: list[bytes], _protocol: int) -> Reply:
         usage = self._plain_by_name.get(args[0])

@@ -1,4 +1,4 @@
-"""The fast path of ``redis.call``: a plain command that the node has seen before, from a script that needs no checks.
+"""The fast path of ``redis.call``: a plain command that the node has seen before.
 
 It mirrors ``ScriptCommands._call`` and ``_run`` (commands.py) and the common cases of ``Draft.read``, ``Draft.write``,
 ``Journal.save`` and ``Journal.open`` (state_machine). The state stays in those objects, whose methods handle the rest.
@@ -6,21 +6,29 @@ It mirrors ``ScriptCommands._call`` and ``_run`` (commands.py) and the common ca
 Guarantees: the same replies, draft and statistics as the Python fallback.
 """
 
-from kvservice.keyspace.database_compiled cimport Found, has_prefix, look_up, slot_at
+cimport cython
+from kvservice.keyspace.database_compiled cimport Found, has_prefix, look_up, replace_by_copy, slot_at
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from binascii import crc32
 
 from kvservice.keyspace.value_types import VALUE_TYPES
 from kvservice.keyspace.values import cost_of
+from kvservice.node.acl.prefixes import EVERY_KEY
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine import draft as drafts
 from kvservice.state_machine.call_modes import DRAFT
 from kvservice.state_machine.digest import hash_of_reply
 from kvservice.state_machine.journal import KEY_BYTES, Journal
+from kvservice.state_machine.slot_check import OF_ALL_KEYS
+from kvservice.structures import Hash, List, Set, SortedSet
 
 cdef object _OK = OK, _ErrorReply = ErrorReply, _LongReply = LongReply, _DRAFT = DRAFT, _hash_of_reply = hash_of_reply
 cdef Py_ssize_t ARGUMENT_BYTES = drafts.ARGUMENT_BYTES, _KEY_BYTES = KEY_BYTES
-cdef object _save = Journal.save, _open = Journal.open
+cdef object _save = Journal.save, _open = Journal.open, _crc32 = crc32
+cdef frozenset UNINDEXED = frozenset({Hash, List, Set, SortedSet})
+cdef tuple NO_IMAGE = (None, None)
 
 
 cdef inline long long now_ns() noexcept:
@@ -32,36 +40,45 @@ cdef inline long long now_ns() noexcept:
 cdef int save_key(object save, object journal, object db, bytes key) except -1:
     """Do what ``save(journal, db, key)`` does."""
     cdef Found found
-    cdef dict images = (<dict?>journal._images).get(db)
-    if images is None or (save is not _save and save is not _open):
+    cdef set copied = (<dict?>journal._copied).get(db)
+    if copied is None or (save is not _save and save is not _open):
         save(journal, db, key)
         return 0
+    if key in copied:
+        return 0
+    cdef dict images = (<dict?>journal._images)[db]
     cdef bint is_saved = key in images
-    if save is _open:
-        place = db.index, key
-        if place in <set?>journal._copied:
-            return 0
-    elif is_saved:
+    if is_saved and save is _save:
         return 0
     look_up(<list?>db.values, <list?>db.expires, slot_at(key, len(key)), key, &found)
     value = None if found.value == NULL else <object>found.value
     if not is_saved:
         (<set?>journal._slots).add(found.slot)
-        journal.saved_bytes += len(key) + _KEY_BYTES
-        images[key] = value, (<object>found.expiry_ms if found.has_expiry else None)
-    if save is _open:
-        (<set?>journal._copied).add(place)
-        if value is not None and (copy := VALUE_TYPES[type(value)].copied(value)) is not value:
-            db.exchange(key, copy)
-            db.resized(cost_of(value), cost_of(copy))
+        journal.saved_bytes = <Py_ssize_t>journal.saved_bytes + len(key) + _KEY_BYTES
+        images[key] = NO_IMAGE if value is None else (value, <object>found.expiry_ms if found.has_expiry else None)
+    if save is _save:
+        return 0
+    copied.add(key)
+    if value is None or type(value) is bytes or type(value) is int:
+        return 0
+    # Any other saver is a snapshot or a long read, which has to see the slot first.
+    if type(value) in UNINDEXED and db.saver is journal:
+        return replace_by_copy(db, &found, key)
+    copy = VALUE_TYPES[type(value)].copied(value)
+    if copy is not value:
+        db.exchange(key, copy)
+        db.resized(cost_of(value), cost_of(copy))
     return 0
 
 
+@cython.final
 cdef class Plain:
     """A plain command, and how often it ran since ``update_usages``."""
 
-    cdef object usage, spec, sizes_after
-    cdef bint is_write, has_fixed_keys
+    cdef object usage, spec, save, sizes_after
+    cdef object prefixes  # of the last restricted user who ran the command
+    cdef tuple allowed  # ``prefixes[spec]``
+    cdef bint is_write, has_fixed_keys, has_no_keys
     cdef Py_ssize_t arity_min, arity_max, last_key, key_step
     cdef long long calls, spent_ns
 
@@ -71,21 +88,36 @@ cdef class Plain:
         self.sizes_after = spec.sizes_after if spec.deny_oom else None
         self.is_write, self.arity_min, self.arity_max = spec.is_write, spec.arity_min, spec.arity_max
         self.last_key, self.key_step = spec.keys.last, spec.keys.step
-        self.has_fixed_keys = spec.keys.first == 1 and spec.find_keys is None and spec.slot_keys is None
+        if spec.find_keys is None and spec.slot_keys is None:
+            self.has_fixed_keys = spec.keys.first == 1
+            self.has_no_keys = spec.keys.first == 0 and spec.name not in OF_ALL_KEYS
 
 
+@cython.final
 cdef class PlainCalls:
     """The calls of one ``ScriptCommands``."""
 
-    cdef object commands, draft, context, machine_call
+    cdef object commands, draft, context, machine, observer, prefixes
+    cdef bint checks_each, is_read_only, is_short_of_memory, has_slot
+    cdef int slot
+    cdef Py_ssize_t short_bytes, written_bytes_max
     cdef dict by_name, savers
     cdef list used, missed
 
     def __init__(self, commands, draft):
         self.commands, self.draft = commands, draft
-        self.context, self.machine_call = draft.context, draft._call
+        self.context, self.machine = draft.context, draft._machine
         self.savers, self.missed = draft._savers, draft._missed
         self.by_name, self.used = {}, []
+
+    def update_checks(self):
+        """Copy what ``begin_batch`` and ``begin_script`` have set."""
+        commands = self.commands
+        self.checks_each, self.is_read_only = commands._checks_each, commands._work.read_only
+        self.short_bytes, self.written_bytes_max = commands._short_bytes, commands._written_bytes_max
+        self.is_short_of_memory = commands.is_short_of_memory
+        self.observer, self.prefixes = commands._observer, commands._prefixes
+        self.has_slot, self.slot = commands._slot is not None, commands._slot or 0
 
     def call(self, list args not None, protocol):
         """Run a command that the script calls. Raise NoRoom."""
@@ -98,10 +130,10 @@ cdef class PlainCalls:
             size_bytes += len(<bytes?>argument)
         if (
             plain is None
-            or (commands._checks_each and not self.passes_checks(plain, args))
+            or (self.checks_each and not self.passes_checks(plain, args))
             or not plain.arity_min <= len(args) <= plain.arity_max
-            or size_bytes > <Py_ssize_t>commands._short_bytes
-            or (plain.is_write and commands._work.read_only)
+            or size_bytes > self.short_bytes
+            or (plain.is_write and self.is_read_only)
         ):
             return commands._call(args, protocol)
         cdef long long started_ns = now_ns()
@@ -109,10 +141,10 @@ cdef class PlainCalls:
             if plain.sizes_after is not None:
                 commands._count_growth(plain.spec, args)
             reply = self.write(plain, args, size_bytes)
-            if self.draft.size_bytes > commands._written_bytes_max:
+            if <Py_ssize_t>self.draft.size_bytes > self.written_bytes_max:
                 commands.check_written()
         else:
-            reply = self.machine_call(self.context, plain.spec, [args], _DRAFT)[0]
+            reply = self.run(plain, args)
             if self.missed or type(reply) is _LongReply:
                 reply = self.draft._after_read(reply)
         if not plain.calls:
@@ -124,24 +156,32 @@ cdef class PlainCalls:
             commands.last_error = reply
         elif plain.is_write:
             commands.has_written = True
-        if commands._observer is not None:
-            commands._observer(self.context.db.index, plain.spec, args)
+        if self.observer is not None:
+            self.observer(self.context.db.index, plain.spec, args)
         return reply
+
+    cdef object run(self, Plain plain, list args):
+        """Mirror ``Machine.call`` in the mode DRAFT."""
+        try:
+            return plain.spec.run(self.context, args)
+        except Exception as error:
+            return self.machine.error_reply(plain.spec, error, _DRAFT)
 
     cdef bint passes_checks(self, Plain plain, list args) except -1:
         """Return whether there is memory, and the command's keys are in the script's slot and open to its user."""
         cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
         cdef bytes key
-        commands = self.commands
-        if commands.is_short_of_memory or not plain.has_fixed_keys:
+        if self.is_short_of_memory or not (plain.has_fixed_keys or plain.has_no_keys):
             return False
-        slot, prefixes = commands._slot, commands._prefixes
-        cdef tuple allowed = None if prefixes is None else prefixes[plain.spec]
+        if self.prefixes is not None and self.prefixes is not plain.prefixes:
+            plain.allowed, plain.prefixes = self.prefixes[plain.spec], self.prefixes
+        if plain.has_no_keys:
+            return self.prefixes is None or plain.allowed is EVERY_KEY
         while at <= last and at < len(args):
             key = args[at]
-            if slot is not None and <int>slot_at(key, len(key)) != <int>slot:
+            if self.has_slot and <int>slot_at(key, len(key)) != self.slot:
                 return False
-            if allowed is not None and not has_prefix(allowed, key, len(key)):
+            if self.prefixes is not None and not has_prefix(plain.allowed, key, len(key)):
                 return False
             at += plain.key_step
         return at > 1
@@ -149,20 +189,23 @@ cdef class PlainCalls:
     cdef object write(self, Plain plain, list args, Py_ssize_t size_bytes):
         cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
         draft, context, spec = self.draft, self.context, plain.spec
-        save = self.savers.get(spec)
-        if save is None:
+        if plain.save is None:
+            plain.save = self.savers.get(spec)
+        if plain.save is None:
             return draft.write(spec, args, size_bytes)
         db, journal = context.db, draft.journal
         while at <= last and at < len(args):
-            save_key(save, journal, db, args[at])
+            save_key(plain.save, journal, db, args[at])
             at += plain.key_step
-        reply = self.machine_call(context, spec, [args], _DRAFT)[0]
+        reply = self.run(plain, args)
         if self.missed or type(reply) is _ErrorReply or context.effect is not None or db is not draft._selected:
             return draft._after_write(db, args, size_bytes, reply, True)
-        if reply is not _OK:
+        if type(reply) is bytes:
+            draft._answers += _crc32(reply)
+        elif reply is not _OK:
             draft._answers += reply if type(reply) is int else _hash_of_reply(reply)
         (<list?>draft.writes).append(args)
-        draft.size_bytes += size_bytes + ARGUMENT_BYTES * len(args)
+        draft.size_bytes = <Py_ssize_t>draft.size_bytes + size_bytes + ARGUMENT_BYTES * len(args)
         return reply
 
     def update_usages(self):

@@ -15,7 +15,7 @@ Leaves to the caller: registering before the first Machine is created (``node/co
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
 import google_crc32c
 
@@ -88,7 +88,7 @@ class StateTables:
 
     def of(self, table_class: type[Table]) -> Table:
         """Return the table of a class."""
-        return cast("Table", self._tables[table_class])
+        return self._tables[table_class]  # type: ignore[return-value]  # each is stored under its class
 
     @property
     def level_needed(self) -> int:

@@ -31,17 +31,20 @@ FORMS = {
         "SET text", "SET text EX time", "SET text px time", "SET text NX PX time", "SET text ex time nx",
         "SET text XX EX time", "SET text EX time XX", "SET text NX NX NX", "SET text PXAT time", "SET number",
         "SETEX time text", "PSETEX time number", "INCR", "DECR", "INCRBY number", "DECRBY number", "APPEND text",
+        "GET", "GET",
     ],
     "hash": [
         "HSET name text", "HSET name text name number", "HSET name text name", "HMSET name number name text",
         "HMSET name text name", "HINCRBY name number", "HINCRBY name number", "HDEL name", "HDEL name name name",
-        "HMGET name", "HMGET name name name", "HGETALL",
+        "HMGET name", "HMGET name name name", "HGETALL", "HGET name", "HEXISTS name",
     ],
     "list": [
         "LPUSH text", "RPUSH text text", "LPUSH name name name", "LPOP", "RPOP", "LPOP 2", "RPOPLPUSH key",
-        "LREM number text", "LREM number name",
+        "LREM number text", "LREM number name", "LLEN",
     ],
-    "set": ["SADD name", "SADD name", "SADD number", "SADD name name name", "SPOP", "SPOP 2", "SREM name number"],
+    "set": [
+        "SADD name", "SADD name", "SADD number", "SADD name name name", "SPOP", "SPOP 2", "SREM name number", "SCARD",
+    ],
     "stream": [*["XADD * f text"] * 3, "XTRIM MAXLEN ~ number", "XTRIM maxlen = number", "XTRIM MINID ~ number"],
     "zset": [
         *["ZADD number name", "ZADD number name number name number name", "ZINCRBY number name"] * 3, "ZPOPMIN",
@@ -49,10 +52,13 @@ FORMS = {
         "ZRANGE number number", "ZRANGE number number option", "ZREVRANGE number number", "ZREVRANGE 0 number option",
         "ZREVRANGE 0 -1 LIMIT number number", "ZRANGEBYSCORE bound bound", "ZRANGEBYSCORE bound bound option option",
         "ZRANGEBYSCORE bound bound limit number number", "ZRANGEBYSCORE -inf bound WITHSCORES LIMIT number number",
-        "ZREMRANGEBYSCORE bound bound", "ZREMRANGEBYRANK number number",
+        "ZREMRANGEBYSCORE bound bound", "ZREMRANGEBYRANK number number", "ZCARD", "ZSCORE name",
     ],
 }  # fmt: skip
-OF_ANY_TYPE = ["EXPIRE time", "PEXPIRE time", "PEXPIRE time GT", "PERSIST", "DEL", "EXISTS", "EXISTS key"]
+OF_ANY_TYPE = [
+    "EXPIRE time", "PEXPIRE time", "PEXPIRE time GT", "PERSIST", "DEL", "DEL key key", "UNLINK", "EXISTS", "EXISTS key",
+    "GET",
+]  # fmt: skip
 ODD_BOUNDS = [b"-inf", b"+inf", b"(-inf", b"(+inf", b"-INF", b"", b"(", b"((1", b" 1", b"1\0", b"(0.5", b"1e999"]
 LOW_LIMITS = b"""hash-max-listpack-entries 3 hash-max-listpack-value 4 list-max-listpack-size 4
 set-max-listpack-entries 3 zset-max-listpack-entries 3 stream-node-max-entries 3""".split()
@@ -85,7 +91,7 @@ class Listener:
         self.filled_keys[key] = None
 
     def lost(self, _index, key):
-        pass
+        self.note(b"lost", key)
 
     def note(self, *event):
         self.events.append(event)
@@ -159,7 +165,7 @@ def test_random_commands_do_what_their_twins_do(seed: int) -> None:
             world.pass_ms(pause_ms)
             listener.changed_keys, listener.filled_keys, listener.events = set(), {}, []
             replies = [world.run(*command)]
-            states = [state_of(world, key) for key in command[1 : 3 if command[0] == b"RPOPLPUSH" else 2]]
+            states = [state_of(world, key) for key in TABLE.find(command[0]).keys_of(command)]
             notices = listener.changed_keys, list(listener.filled_keys), listener.events
             outcomes.append((encode_resp2(replies), encode_resp3(replies), states, notices))
         assert outcomes[0] == outcomes[1], command
@@ -208,7 +214,8 @@ def test_usual_cases_do_not_call_the_twins() -> None:
         "hmget h f g", "hgetall h", "lpush queue a b", "rpoplpush queue active", "lrem active -1 a", "rpop queue",
         "zadd small 1 a", "zincrby small 2 b", "zrank small a", "zrevrank small a", "zrange small 0 -1",
         "zrevrange small 0 9 WITHSCORES", "zrangebyscore small -inf (2 LIMIT 0 9", "zremrangebyscore small 0 1",
-        "zremrangebyrank small 5 9", "zrem small b", "srem t c", "xtrim x MAXLEN ~ 9",
+        "zremrangebyrank small 5 9", "zrem small b", "srem t c", "xtrim x MAXLEN ~ 9", "setex s 9 text", "get s",
+        "hget h f", "hexists h f", "llen l", "scard t", "zcard z", "zscore z a", "del s h missing", "unlink l",
     ):  # fmt: skip
         run = usual.COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the twin ran {args}"))
         run(world.context, line.encode().split())

@@ -259,13 +259,14 @@ def test_a_draft_of_a_state_that_was_repaired_meanwhile_is_replayed():
     assert machine.databases[0].get(b"n") == 2
 
 
-def test_a_snapshot_that_is_being_taken_gets_nothing_of_a_draft():
-    def chunks(walk):
-        found = []
-        while not walk.is_finished:
-            found.append(walk.next_slice(1000) or b"")
-        return b"".join(found)
+def chunks(walk):
+    found = []
+    while not walk.is_finished:
+        found.append(walk.next_slice(1000) or b"")
+    return b"".join(found)
 
+
+def test_a_snapshot_that_is_being_taken_gets_nothing_of_a_draft():
     leader = Observed(new_machine())
     leader.apply(START_MS, [words("RPUSH l a"), words("SET k old")])
     machine = leader.machine

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -10,8 +11,13 @@ import pytest
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.scripts import commands as called
+from kvservice.errors import RequestError
 from kvservice.keyspace import database
+from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.keyspace.value_types import content_of
+from kvservice.node.acl.checks import denial
+from kvservice.node.acl.prefixes import prefixes_of
+from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_resp3
@@ -19,10 +25,18 @@ from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
 from kvservice.state_machine import journal
 from kvservice.state_machine.draft import Draft
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
 from tests.kvservice.commands.test_fast_cases import some_command
 from tests.kvservice.state_machine.log_entries import words
-from tests.kvservice.state_machine.test_draft import apply_entry, check_accounting, check_expiry_index, new_machine
+from tests.kvservice.state_machine.test_draft import (
+    apply_entry,
+    check_accounting,
+    check_expiry_index,
+    chunks,
+    new_machine,
+)
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed
 
 pytestmark = pytest.mark.skipif(called._compiled is None, reason="the compiled modules are not built or not wanted")
@@ -32,7 +46,19 @@ RARE = [
     *map(words, ["DEL large {hash}0 {set}0 {list}0", "MSET {string}0 1 large 2", "RPUSH large a", "PEXPIRE large 50"]),
     [b"RPUSH", b"large", *[b"x" * 100] * 300],
     [b"GET", b"k" * 70_000],
+    *map(words, ["TIME", "DBSIZE", "PUBLISH other m", "SPUBLISH c m", "HPEXPIRE {hash}0 90 FIELDS 2 n0 n1"]),
 ]
+RULES = [b"+@all ~{hash}* ~{zset}* ~{list}0 &c", b"+@all -@write -time ~* &*", b"+@all %R~{s* (+@list ~*)"]
+USERS = [None, *(User.read(TABLE, rules) for rules in RULES)]
+SLOTS = [NO_SLOT, slot_of(b"hash"), slot_of(b"zset")]
+
+
+def session_of(number):
+    """Return a session of one of ``USERS``, whose position is its id."""
+    session, user = Session(number, "", "", 0.0), USERS[number]
+    if user is not None:
+        session.forbids = lambda spec, args, **_options: denial(user, TABLE, spec, args) and RequestError("denied")
+    return session
 
 
 class Node:
@@ -41,11 +67,13 @@ class Node:
     def __init__(self, *, is_compiled):
         self.observed = Observed(new_machine())
         self.machine, self.stats = self.observed.machine, Stats(Config())
+        self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.draft = Draft(self.machine, self.machine.new_context())
         self.exchanger = journal._compiled if is_compiled else None
         host = SimpleNamespace(
             config=Config(),
             observer_for=lambda _session: None,
+            prefixes_for=lambda session: prefixes_of(USERS[session.id]),
             string_bytes_max=Config().value_bytes_max,
             refusal_of_growth=lambda *_sizes: None,
             run_node_command=lambda *_command: None,
@@ -59,10 +87,10 @@ class Node:
         with patch.object(journal, "_compiled", self.exchanger):
             draft.begin(stamp_ms, follows_watches=False)
             commands.begin_batch(0, is_short_of_memory=False)
-            for is_read_only, calls in scripts:
+            for is_read_only, user, slot, calls in scripts:
                 with draft.open():
                     draft.context.db = self.machine.databases[0]
-                    commands.begin_script(Session(1, "", "", 0.0), Work(read_only=is_read_only))
+                    commands.begin_script(session_of(user), Work(read_only=is_read_only), slot)
                     seen += [self.call(args) for args in calls]
                 commands.update_statistics()
                 seen.append(self.state())
@@ -79,7 +107,8 @@ class Node:
             for images in saved._images.values()
         ]
         sizes = self.draft.size_bytes, saved.saved_bytes, commands.added_bytes
-        return args, reply, commands.has_written, commands.last_error, sizes, images, {*saved._copied}, {*saved._slots}
+        copied = {db.index: {*keys} for db, keys in saved._copied.items()}
+        return args, reply, commands.has_written, commands.last_error, sizes, images, copied, {*saved._slots}
 
     def state(self):
         counts = {spec.name: (each.calls, each.rejected, each.failed) for spec, each in self.stats.public_commands()}
@@ -91,9 +120,9 @@ class Node:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(5))
 def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
-    """Seed 1 has indexes of large slots, seed 2 the sorted index, and seed 3 keyspace events."""
+    """Seed 1 has indexes of large slots, seed 2 the sorted index, seed 3 keyspace events, and seed 4 restrictions."""
     rng, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
     names = rng.sample(EVERY_COMMAND, 40)
     if seed == 1:
@@ -110,10 +139,61 @@ def test_random_calls_have_the_same_effect_on_both_paths(seed, monkeypatch):
             return some_command(rng, 5)
         return rng.choice(RARE if kind < 0.8 else stores() if kind < 0.85 else whole_pool_of(rng.choice(names)))
 
+    def some_script():
+        user, slot = (rng.randrange(len(USERS)), rng.choice([None, rng.choice(SLOTS)])) if seed == 4 else (0, None)
+        return rng.random() < 0.1, user, slot, [some_call() for _ in range(4)]
+
     for stamp_ms in range(START_MS, START_MS + 4000, 20):
-        scripts = [(rng.random() < 0.1, [some_call() for _ in range(4)]) for _ in range(rng.randint(1, 4))]
+        scripts = [some_script() for _ in range(rng.randint(1, 4))]
         for compiled, plain in zip(*[node.run(stamp_ms, scripts) for node in nodes], strict=True):
             assert compiled == plain, scripts
+    assert all(nodes[0].stats.of(TABLE.find(name)).calls for name in (b"HSET", b"LPUSH", b"SADD", b"ZADD", b"XADD"))
     for node in nodes:
         check_accounting(node.machine)
         check_expiry_index(node.machine)
+
+
+def script_of(*lines):
+    return False, 0, None, [*map(words, lines)]
+
+
+def test_a_snapshot_keeps_the_collection_that_a_script_changes():
+    node = Node(is_compiled=True)
+    node.run(START_MS, [script_of("RPUSH first old", "RPUSH second old")])
+    walk = node.machine.begin_walk()
+    node.run(START_MS, [script_of("RPUSH first later", "RPUSH second later")])
+    saved = chunks(walk)
+    assert b"old" in saved
+    assert b"later" not in saved
+
+
+def test_the_checks_of_a_new_batch_apply_without_a_new_script():
+    node = Node(is_compiled=True)
+    node.run(START_MS, [script_of("INCR n", "INCR n")])
+    node.draft.begin(START_MS, follows_watches=False)
+    node.commands.begin_batch(0, is_short_of_memory=True)
+    node.commands.has_written = False
+    with node.draft.open():
+        assert encode_resp3([node.commands.call(words("INCR n"), 2)]).startswith(b"-OOM")
+
+
+@pytest.mark.parametrize(("user", "slot"), [(0, None), (1, None), (0, slot_of(b"zset")), (1, slot_of(b"zset"))])
+def test_the_calls_of_limiters_locks_and_queues_run_no_python_function(user, slot):
+    lines = [
+        "ZREMRANGEBYSCORE {zset}z 0 9", "ZCARD {zset}z", "ZADD {zset}z 1 a", "PEXPIRE {zset}z 99", "LPUSH {zset}l a",
+        "SET {zset}s token PX 99", "GET {zset}s", "HSET {zset}h f v", "HGET {zset}h f", "RPOPLPUSH {zset}l {zset}m",
+        "DEL {zset}s {zset}h", "EXISTS {zset}h",
+    ]  # fmt: skip
+    node, calls, functions = Node(is_compiled=True), [*map(words, lines)], []
+    node.run(START_MS, [(False, user, slot, calls * 2)])
+    node.draft.begin(START_MS, follows_watches=False)
+    with node.draft.open():
+        # The first write of a draft sets up its journal.
+        node.commands.call(words("INCR {zset}n"), 2)
+        sys.setprofile(lambda frame, event, _argument: event == "call" and functions.append(frame.f_code.co_qualname))
+        try:
+            for args in calls:
+                node.commands.call(args, 2)
+        finally:
+            sys.setprofile(None)
+    assert (functions, node.commands.last_error) == ([], None)
