@@ -23,12 +23,12 @@ cdef object ExpiringHash = database.ExpiringHash
 
 # -- keys and texts ------------------------------------------------------------------------------------------------
 
-cdef uint16_t[256] _crc16
+cdef uint16_t[4][256] _crc16  # of a byte that is followed by 0 to 3 zero bytes
 cdef uint32_t[256] _crc32
 
 
 cdef void _make_tables() noexcept:
-    cdef int byte, bit
+    cdef int byte, bit, zeros
     cdef uint16_t short_crc
     cdef uint32_t crc
     for byte in range(256):
@@ -37,8 +37,12 @@ cdef void _make_tables() noexcept:
         for bit in range(8):
             short_crc = <uint16_t>((short_crc << 1) ^ 0x1021 if short_crc & 0x8000 else short_crc << 1)
             crc = (crc >> 1) ^ 0xEDB88320 if crc & 1 else crc >> 1
-        _crc16[byte] = short_crc
+        _crc16[0][byte] = short_crc
         _crc32[byte] = crc
+    for zeros in range(1, 4):
+        for byte in range(256):
+            short_crc = _crc16[zeros - 1][byte]
+            _crc16[zeros][byte] = <uint16_t>(short_crc << 8) ^ _crc16[0][short_crc >> 8]
 
 
 _make_tables()
@@ -54,9 +58,15 @@ cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil:
             key = opening + 1
             size = closing - key
     cdef uint16_t crc = 0
-    cdef Py_ssize_t at
-    for at in range(size):
-        crc = <uint16_t>((crc << 8) ^ _crc16[<uint8_t>(crc >> 8) ^ <uint8_t>key[at]])
+    cdef const uint8_t* at = <const uint8_t*>key
+    cdef const uint8_t* end = at + size
+    # These four lookups do not wait for each other.
+    while end - at >= 4:
+        crc = _crc16[3][(crc >> 8) ^ at[0]] ^ _crc16[2][(crc & 255) ^ at[1]] ^ _crc16[1][at[2]] ^ _crc16[0][at[3]]
+        at += 4
+    while at < end:
+        crc = <uint16_t>(crc << 8) ^ _crc16[0][(crc >> 8) ^ at[0]]
+        at += 1
     return crc & 16383
 
 

@@ -151,6 +151,8 @@ class StateDigests:
         for reply in replies:
             if type(reply) is int:
                 self._answers += reply
+            elif type(reply) is bytes:
+                self._answers += crc32(reply)
             elif reply is not OK:
                 self._answers += hash_of_reply(reply)
 

@@ -183,6 +183,13 @@ def test_a_long_reply_is_still_built_in_slices_and_counts_one_hit(line: str) -> 
     assert world.context.hits == 1
 
 
+def test_keys_of_any_length_and_bytes_are_stored_in_their_slots() -> None:
+    world, rng = InProcess(), random.Random(0)
+    for key in [rng.randbytes(number % 40) for number in range(1000)]:
+        world.run(b"INCR", key)
+        assert key in world.databases[0].values[slot_of(key)]
+
+
 def test_a_member_that_a_small_set_has_converts_it_if_no_set_may_be_small() -> None:
     for world in InProcess(TABLE), InProcess(TWINS):
         world.say("SADD s a")
