@@ -77,8 +77,8 @@ cdef class Plain:
 
     cdef object usage, spec, save, sizes_after
     cdef object prefixes  # of the last restricted user who ran the command
-    cdef tuple allowed  # ``prefixes[spec]``
-    cdef bint is_write, has_fixed_keys, has_no_keys
+    cdef tuple allowed  # ``prefixes.of_each_selector(spec)``
+    cdef bint is_write, has_fixed_keys, has_no_keys, is_publish
     cdef Py_ssize_t arity_min, arity_max, last_key, key_step
     cdef long long calls, spent_ns
 
@@ -88,9 +88,38 @@ cdef class Plain:
         self.sizes_after = spec.sizes_after if spec.deny_oom else None
         self.is_write, self.arity_min, self.arity_max = spec.is_write, spec.arity_min, spec.arity_max
         self.last_key, self.key_step = spec.keys.last, spec.keys.step
+        self.is_publish = spec.name == "publish"
         if spec.find_keys is None and spec.slot_keys is None:
             self.has_fixed_keys = spec.keys.first == 1
             self.has_no_keys = spec.keys.first == 0 and spec.name not in OF_ALL_KEYS
+
+    cdef inline Py_ssize_t last_key_of(self, list args):
+        return min(self.last_key, len(args) - 1) if self.last_key >= 0 else len(args) + self.last_key
+
+    cdef bint is_in_slot(self, list args, int slot) except -1:
+        cdef Py_ssize_t at = 1, last = self.last_key_of(args)
+        cdef bytes key
+        while at <= last:
+            key = args[at]
+            if <int>slot_at(key, len(key)) != slot:
+                return False
+            at += self.key_step
+        return True
+
+    cdef bint is_allowed_by(self, list args, tuple allowed) except -1:
+        cdef Py_ssize_t at = 1, last = self.last_key_of(args)
+        cdef bytes key
+        if self.is_publish:
+            key = args[1]
+            return has_prefix(allowed, key, len(key))
+        if self.has_no_keys:
+            return allowed is EVERY_KEY
+        while at <= last:
+            key = args[at]
+            if not has_prefix(allowed, key, len(key)):
+                return False
+            at += self.key_step
+        return at > 1
 
 
 @cython.final
@@ -130,10 +159,10 @@ cdef class PlainCalls:
             size_bytes += len(<bytes?>argument)
         if (
             plain is None
-            or (self.checks_each and not self.passes_checks(plain, args))
             or not plain.arity_min <= len(args) <= plain.arity_max
             or size_bytes > self.short_bytes
             or (plain.is_write and self.is_read_only)
+            or (self.checks_each and not self.passes_checks(plain, args))
         ):
             return commands._call(args, protocol)
         cdef long long started_ns = now_ns()
@@ -169,32 +198,28 @@ cdef class PlainCalls:
 
     cdef bint passes_checks(self, Plain plain, list args) except -1:
         """Return whether there is memory, and the command's keys are in the script's slot and open to its user."""
-        cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
-        cdef bytes key
         if self.is_short_of_memory or not (plain.has_fixed_keys or plain.has_no_keys):
             return False
-        if self.prefixes is not None and self.prefixes is not plain.prefixes:
-            plain.allowed, plain.prefixes = self.prefixes[plain.spec], self.prefixes
-        if plain.has_no_keys:
-            return self.prefixes is None or plain.allowed is EVERY_KEY
-        while at <= last and at < len(args):
-            key = args[at]
-            if self.has_slot and <int>slot_at(key, len(key)) != self.slot:
-                return False
-            if self.prefixes is not None and not has_prefix(plain.allowed, key, len(key)):
-                return False
-            at += plain.key_step
-        return at > 1
+        if self.has_slot and plain.has_fixed_keys and not plain.is_in_slot(args, self.slot):
+            return False
+        if self.prefixes is None:
+            return True
+        if self.prefixes is not plain.prefixes:
+            plain.allowed, plain.prefixes = self.prefixes.of_each_selector(plain.spec), self.prefixes
+        for allowed in plain.allowed:
+            if plain.is_allowed_by(args, allowed):
+                return True
+        return False
 
     cdef object write(self, Plain plain, list args, Py_ssize_t size_bytes):
-        cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
+        cdef Py_ssize_t at = 1, last = plain.last_key_of(args)
         draft, context, spec = self.draft, self.context, plain.spec
         if plain.save is None:
             plain.save = self.savers.get(spec)
         if plain.save is None:
             return draft.write(spec, args, size_bytes)
         db, journal = context.db, draft.journal
-        while at <= last and at < len(args):
+        while at <= last:
             save_key(plain.save, journal, db, args[at])
             at += plain.key_step
         reply = self.run(plain, args)

@@ -11,7 +11,7 @@ Leaves to the caller: calling that function for all other commands. They may sti
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -30,13 +30,21 @@ NO_KEY: Final[Prefixes] = ()
 class PrefixesBySpec(dict[CommandSpec, Prefixes]):
     """The allowed keys of each command for one user, computed when they are first needed."""
 
-    def __init__(self, selector: Selector | None) -> None:
+    def __init__(self, selectors: Sequence[Selector]) -> None:
         super().__init__()
-        self._selector = selector
+        self._selectors = selectors
+        self._alternatives: dict[CommandSpec, tuple[Prefixes, ...]] = {}
 
     def __missing__(self, spec: CommandSpec) -> Prefixes:
-        self[spec] = NO_KEY if self._selector is None else _prefixes(self._selector, spec)
+        self[spec] = _prefixes(self._selectors[0], spec) if self._selectors else NO_KEY
         return self[spec]
+
+    def of_each_selector(self, spec: CommandSpec) -> tuple[Prefixes, ...]:
+        """Return the allowed keys, or the channels of PUBLISH. One selector has to allow all keys of a command."""
+        if spec not in self._alternatives:
+            allowed_by = _channels if spec.name == "publish" else _prefixes
+            self._alternatives[spec] = tuple(allowed_by(selector, spec) for selector in self._selectors)
+        return self._alternatives[spec]
 
 
 _of_users: Final[WeakKeyDictionary[User, PrefixesBySpec]] = WeakKeyDictionary()
@@ -45,9 +53,9 @@ _of_users: Final[WeakKeyDictionary[User, PrefixesBySpec]] = WeakKeyDictionary()
 def prefixes_of(user: User | None) -> PrefixesBySpec:
     """Return what a user may access; nothing if the user no longer exists. A change of its rules makes a new user."""
     if user is None:
-        return PrefixesBySpec(None)
+        return PrefixesBySpec(())
     if (found := _of_users.get(user)) is None:
-        found = _of_users[user] = PrefixesBySpec(user.selectors[0])
+        found = _of_users[user] = PrefixesBySpec(user.selectors)
     return found
 
 
@@ -59,7 +67,16 @@ def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
     if spec.find_keys is not None:
         return NO_KEY
     access = _most_access(spec)
-    patterns = [pattern for pattern, allowed in selector.keys.items() if allowed & access == access]
+    return _matching([pattern for pattern, allowed in selector.keys.items() if allowed & access == access])
+
+
+def _channels(selector: Selector, spec: CommandSpec) -> Prefixes:
+    if spec.name not in selector.allowed:
+        return NO_KEY
+    return EVERY_KEY if selector.has_all_channels else _matching([*selector.channels])
+
+
+def _matching(patterns: list[bytes]) -> Prefixes:
     prefixes = [pattern for pattern in patterns if pattern.endswith(b"*") and is_literal(pattern[:-1])]
     # Long patterns, and those of stars only, have rules of their own (protocol/glob).
     others = [each for each in patterns if each not in prefixes and len(each) <= SHORT_BYTES_MAX and each.strip(b"*")]

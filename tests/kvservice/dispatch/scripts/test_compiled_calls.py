@@ -48,7 +48,10 @@ RARE = [
     [b"GET", b"k" * 70_000],
     *map(words, ["TIME", "DBSIZE", "PUBLISH other m", "SPUBLISH c m", "HPEXPIRE {hash}0 90 FIELDS 2 n0 n1"]),
 ]
-RULES = [b"+@all ~{hash}* ~{zset}* ~{list}0 &c", b"+@all -@write -time ~* &*", b"+@all %R~{s* (+@list ~*)"]
+RULES = [
+    b"+@all ~{hash}* ~{zset}* ~{list}0 &c", b"+@all -@write -time -publish ~* &*", b"+@all %R~{s* (+@list ~*) &*",
+    b"+@all ~{hash}* (+@all ~{zset}* &o*)",
+]  # fmt: skip
 USERS = [None, *(User.read(TABLE, rules) for rules in RULES)]
 SLOTS = [NO_SLOT, slot_of(b"hash"), slot_of(b"zset")]
 
@@ -167,6 +170,18 @@ def test_a_snapshot_keeps_the_collection_that_a_script_changes():
     assert b"later" not in saved
 
 
+@pytest.mark.slow
+def test_every_command_is_refused_alike_for_each_user_and_slot():
+    rng, nodes = Random(0), [Node(is_compiled=True), Node(is_compiled=False)]
+    calls = [*(rng.choice(whole_pool_of(name)) for name in EVERY_COMMAND), *RARE, words("DEL {hash}0 {zset}0")]
+    for args in calls:
+        # The first call of a command always runs in Python.
+        scripts = [(False, user, None, [args]) for user in range(len(USERS))]
+        scripts += [(False, 0, slot, [args]) for slot in SLOTS]
+        compiled, plain = [node.run(START_MS, scripts) for node in nodes]
+        assert compiled == plain, args
+
+
 def test_the_checks_of_a_new_batch_apply_without_a_new_script():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
@@ -177,7 +192,9 @@ def test_the_checks_of_a_new_batch_apply_without_a_new_script():
         assert encode_resp3([node.commands.call(words("INCR n"), 2)]).startswith(b"-OOM")
 
 
-@pytest.mark.parametrize(("user", "slot"), [(0, None), (1, None), (0, slot_of(b"zset")), (1, slot_of(b"zset"))])
+@pytest.mark.parametrize(
+    ("user", "slot"), [(0, None), (1, None), (4, None), (0, slot_of(b"zset")), (1, slot_of(b"zset"))]
+)
 def test_the_calls_of_limiters_locks_and_queues_run_no_python_function(user, slot):
     lines = [
         "ZREMRANGEBYSCORE {zset}z 0 9", "ZCARD {zset}z", "ZADD {zset}z 1 a", "PEXPIRE {zset}z 99", "LPUSH {zset}l a",
