@@ -70,6 +70,7 @@ MODULES: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.commands.fast_cases_compiled": (),
     "kvservice.commands.geo.grid_compiled": (),
     "kvservice.commands.hyperloglog.registers_compiled": (),
+    "kvservice.commands.internal.request_ids_compiled": (),
     "kvservice.commands.streams.adding_compiled": (),
     "kvservice.commands.streams.groups_compiled": (),
     "kvservice.commands.strings.bits_compiled": (),

@@ -212,20 +212,20 @@ class CallBatch(CollectingSession[None]):
     def _expire(self) -> None:
         """End the calls whose deadlines have passed, and set a timer for the next deadline."""
         waited_s = (perf_counter_ns() - self._started_ns) / 1e9
-        left_s: list[float] = []
-        first_s = inf
+        shortest_s = inf
         for call in self._batch.calls:
             seconds = seconds_of(call.timeout)
             if seconds is None or call.is_over:
                 continue
-            if seconds > waited_s:
-                left_s.append(seconds - waited_s)
-                first_s = min(first_s, start_timeout(seconds) - waited_s)
-            else:
+            if seconds <= waited_s:
                 call.finish(*DEADLINE_EXCEEDED)
                 self._fast_path.flush_soon()
-        self.due_s = min(self.due_s, self._fast_path.backend.replica.timers.now() + first_s)
-        self._timer = self._fast_path.loop.call_later(min(left_s), self._expire) if left_s else None
+            elif seconds < shortest_s:
+                shortest_s = seconds
+        if shortest_s < inf:
+            now_s = self._fast_path.backend.replica.timers.now()
+            self.due_s = min(self.due_s, now_s + start_timeout(shortest_s) - waited_s)
+            self._timer = self._fast_path.loop.call_later(shortest_s - waited_s, self._expire)
 
     def _count(self, code: str, calls: int) -> None:
         if calls:

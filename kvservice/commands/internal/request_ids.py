@@ -14,6 +14,7 @@ Leaves to the caller: checking that the command is a data write with a valid ari
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
@@ -22,7 +23,7 @@ from kvservice.commands.internal.leases import GRANT
 from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import (
@@ -33,7 +34,10 @@ from kvservice.state_machine.tables.request_ids import (
     encode_kept_reply,
 )
 from kvservice.state_machine.tables.shards import ShardTable
+from persistence.compiled import load
 from replication.feature_level import LEVEL_4
+
+_compiled: Final = load("kvservice.commands.internal.request_ids_compiled")
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -52,6 +56,20 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
     if spec.is_script or any(table.spec_for(each).reads_node_state for each in inside):
         return [_NAMES.scripted, request_id, *command]
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
+
+
+def are_plain_sets(commands: list[Args]) -> bool:
+    """Return whether each command is a SET with a request id and without options."""
+    return not [args for args in commands if len(args) != 5 or args[0] != GROWING or args[COMMAND_AT] != b"SET"]
+
+
+def plain_set_spec(table: CommandTable) -> CommandSpec:
+    """Return the wrapper's spec for ``are_plain_sets``. Like SET, it needs no checks that bar the fast path."""
+    spec = table.spec_for([GROWING, b"", b"SET"])
+    return replace(
+        spec, keys=KeySpec(COMMAND_AT + 1, COMMAND_AT + 1), find_keys=None, slot_keys=None, check_growth=None,
+        find_level=None, quick=True, counts_as=spec, summary="",
+    )  # fmt: skip
 
 
 def without_owner(args: Args) -> Args:
@@ -159,7 +177,8 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
             spec.check_growth(command, length_of, bytes_max)
 
     specs = _NAMES.specs(
-        run, run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
+        run if _compiled is None else _compiled.in_front_of(run, table.by_name[b"SET"]),
+        run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
         shown_as=lambda args: [args[COMMAND_AT:]],
     )  # fmt: skip
