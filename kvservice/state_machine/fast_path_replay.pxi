@@ -63,6 +63,9 @@ cdef class Replayer:
     cdef bint _run(self, object database, list args) except -1:
         """Apply a command; False, with nothing changed, if it is left to Python."""
         cdef LoggedCommand known = self._simple(args)
+        if known is None and len(args) == 5 and args[0] == b"REDAN.ONCE.GROWING" and args[2] == b"SET":
+            # Around a plain SET, this wrapper too needs only a call of its function.
+            known = self._known.get(args[0])
         if known is not None:
             if self._owned is not None and self._owned_slot(known, args) == NO_SLOT:
                 return False
