@@ -61,6 +61,7 @@ FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/tes
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting structures protocol/test_bulk_strings.py \
 	gateway/test_front_twin.py grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
+	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/persistence/test_,durable.py framing.py) $(addprefix tests/replication/test_,wire_compiled.py unauthenticated_peers.py)
 

@@ -1,0 +1,114 @@
+"""The fast paths of a plain SET with a request id give the results of the general path, with fewer steps."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.internal import request_ids as wrappers
+from kvservice.commands.internal.request_ids import GROWING
+from kvservice.dispatch import connections
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables import request_ids
+from kvservice.state_machine.tables.registry import FeatureLevel
+from kvservice.state_machine.tables.request_ids import Answer, prefix_for
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from tests.harness.work import steps_of
+from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
+
+needs_compiled = pytest.mark.skipif(wrappers._compiled is None, reason="the compiled modules are not in use")
+OWNERS = [b"", prefix_for(b"ann"), prefix_for(b"bob")]
+
+
+def random_write(rng, owners):
+    key = rng.choice([b"", b"k\0"])
+    value = rng.choice([b"", b"7", b"7", b"7", b"v" * rng.randrange(4093, 4098)])
+    others = [
+        [b"set", key, value], [b"SET", key, value, b"PX", b"2"], [b"RPUSH", key, value], [b"DEL", key],
+        [b"REDAN.EXEC", b"", b"2", b"GET", key],
+    ]  # fmt: skip
+    command = [b"SET", key, value] if rng.random() < 0.8 else rng.choice(others)
+    return [GROWING, rng.choice(owners) + b"%d" % rng.randrange(12), *command]
+
+
+def state_of(machine):
+    table = {name: value for name, value in vars(machine.request_ids).items() if name != "_stamp_ms"}
+    return table, machine.digests.value, [*map(keys_of, machine.databases)]
+
+
+@needs_compiled
+@pytest.mark.slow
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
+def test_compiled_code_and_python_leave_the_same_state_and_replies(level, monkeypatch):
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
+    monkeypatch.setattr(request_ids, "BYTES_MAX", 5500)
+    monkeypatch.setattr(wrappers, "_compiled", None)
+    spec = TABLE.find_any(GROWING)
+    [in_python] = [each for each in wrappers._specs(TABLE) if each.name == spec.name]
+    plain, leader, follower = machines = [Machine(TABLE, 2, Random) for _ in range(3)]
+    rng = Random(level)
+    for machine in machines:
+        machine.tables.of(FeatureLevel).raise_to(level)
+    for index in range(1, 101):
+        if index % 5 == 1:
+            owners = rng.sample(OWNERS, rng.randint(1, 3))
+        db, commands = rng.randrange(2), [random_write(rng, owners) for _ in range(10)]
+        payload = encode_commands([[b"SELECT", b"%d" % db], *commands])
+        for machine in machines:
+            machine.begin_entry(index, 1, START_MS + index, payload)
+            if index in (70, 80, 90):
+                # As from another shard: an older answer, a newer one, and one with a slot.
+                slot, ahead_ms = {70: (-1, -9), 80: (-1, 2), 90: (5, 0)}[index]
+                machine.request_ids.load(Answer(b"moved%d" % index, b"", b"", slot, START_MS + index + ahead_ms))
+        assert texts(leader.execute(db, spec, commands)) == texts(plain.execute(db, in_python, commands))
+        follower.replay(payload)
+        for machine in machines:
+            machine.end_entry()
+        assert state_of(leader) == state_of(follower) == state_of(plain)
+
+
+def outcome_of(lines, is_trusted, settings):
+    bench = Bench(**settings)
+    peer = bench.peer()
+    peer.is_trusted = is_trusted
+    replies = texts(bench.run(peer, *[f"{GROWING.decode()} {line}" for line in lines]))
+    counts = [(spec.name, stats.calls, stats.failed) for spec, stats in bench.replica.stats.public_commands()]
+    return replies, bench.payloads(), counts
+
+
+@pytest.mark.parametrize(
+    ("last", "is_trusted", "settings"),
+    [
+        ("b SET k w", True, {}),
+        ("a SET k reused", True, {}),
+        ("b SET k w", False, {}),
+        ("b SET k w", True, {"requirepass": "secret"}),
+        ("b SET k w", True, {"maxmemory": 1}),
+        pytest.param(f"b SET {'k' * 2000} w", True, {"key_bytes_max": 1024}, id="long key"),
+        pytest.param(f"b APPEND k {'w' * 2000}", True, {"value_bytes_max": 1024, "key_bytes_max": 1024}, id="growth"),
+    ],
+)
+def test_a_batch_is_admitted_and_counted_as_its_commands_are(last, is_trusted, settings, monkeypatch):
+    together = outcome_of(["a SET k v", last], is_trusted, settings)
+    monkeypatch.setattr(connections, "are_plain_sets", lambda _commands: False)
+    assert together == outcome_of(["a SET k v", last], is_trusted, settings)
+
+
+@needs_compiled
+def test_a_set_takes_few_steps_on_the_leader_and_on_a_follower(monkeypatch):
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
+    bench, follower = Bench(), Machine(TABLE, 1, Random)
+    peer = bench.peer()
+    peer.is_trusted = True
+    lines = [f"{GROWING.decode()} {number} SET k v" for number in range(200)]
+    on_leader = steps_of(lambda: bench.run(peer, *lines))
+    follower.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    follower.begin_entry(1, 1, START_MS, b"")
+    on_follower = steps_of(lambda: follower.replay(bench.payloads()[-1]))
+    assert len(follower.request_ids) == 8
+    assert on_leader < 100 * len(lines)
+    assert on_follower < 60 * len(lines)
