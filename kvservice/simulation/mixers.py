@@ -125,7 +125,9 @@ class Mixer(Client):
             self._conversation = self._new_conversation()
             self._next = next(self._conversation)
         # A real node requests a version in a call of its own, never in a pipeline with a script.
-        count = 0 if self._next[0][0] == versions.GIVE else self._random.randint(1, PARTS_MAX)
+        # Sets with request ids take a fast path only if they come alone, as they do from gRPC.
+        is_alone = self._next[0][0] == versions.GIVE or request_ids.are_plain_sets([*self._next])
+        count = 0 if is_alone else self._random.randint(1, PARTS_MAX)
         # Nor does it grant, renew or revoke a lease beside a script.
         has_scripts = self._next[0][0] not in (leases.GRANT, leases.SET)
         parts = [self._part(has_scripts) for _ in range(count)]
@@ -224,7 +226,7 @@ class Mixer(Client):
         if self._is_trusted:
             choices += [self._version, self._lease]
         if self._is_trusted and self.meets_other_settings and self._has_level(LEVEL_3):
-            choices += [self._retry] * 2
+            choices += [self._retry, self._retry, self._retry_set]
         if self.has_ballast and self._has_level(LEVEL_3):
             choices += [self._persist] * 2
         return self._random.choice(choices)()
@@ -312,6 +314,18 @@ class Mixer(Client):
             self._unconfirmed = (request, reply) if first is None or self._random.random() < 0.7 else None
             if first is not None:
                 self._expect("a retry gets the first reply", reply, first)
+
+    def _retry_set(self) -> Conversation:
+        key, owner = self._new_value(), prefix_for(self.name.encode())
+        first, second = ([request_ids.GROWING, owner + key + value, b"SET", key, value] for value in (b"a", b"b"))
+        try:
+            replies = yield [first, second]
+            yield [first]
+            [value] = yield [[b"GET", key]]
+            if replies == [OK, OK] and isinstance(value, bytes):
+                self._expect("a retry changes nothing", value, b"b")
+        finally:
+            self._ledger.spent.append(key)
 
     def _own_writes(self) -> Conversation:
         key, (create, type_name) = b"created", self._random.choice(CREATING)
