@@ -29,9 +29,13 @@ def main() -> int:
         gc_policy.suspend()
         # structlog would import it, for tracebacks in colours that the log has no use for.
         sys.modules["rich"] = None  # type: ignore[assignment]
+        # pydantic would read the metadata of every installed package, and import the plugins that it finds.
+        os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
         from kvservice.cli.settings import serve_command
 
         return serve_command(arguments[1:], os.environ)
+    # Imports make many objects and no garbage. Most commands end before they have made this many.
+    gc.set_threshold(100_000)
     from kvservice.cli.program import run_command
 
     code = run_command(arguments)

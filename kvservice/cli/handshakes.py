@@ -20,11 +20,11 @@ from typing import Any, Final
 
 import grpc
 
-from kvservice.cluster.client import PROBE_SECONDS
-from kvservice.security.client_tls import end_of
 from kvservice.settings.values import parse_reachable_address
 from redan_client import Tls
 
+PROBE_SECONDS: Final = 2.0
+"""An endpoint that takes longer is slow or hung, which is no problem of TLS."""
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 """The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4)."""
@@ -109,6 +109,8 @@ def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
 def _why_not_admitted(tls: Tls) -> str:
     if tls.cert is None:
         return "the node requires a client certificate; give one in --cert and --key"
+    from kvservice.security.client_tls import end_of  # Late, because it imports the transport between nodes.
+
     if end_of(Path(tls.cert).read_text(encoding="utf-8-sig", errors="replace")) < time():
         return f"the client certificate {tls.cert} has expired"
     return f"the node refused the client certificate {tls.cert}; it must be signed for clients by the node's tls_ca"

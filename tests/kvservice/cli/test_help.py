@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from typer.main import get_command
 
-from kvservice.cli.program import app, run_command
+from kvservice.cli.program import run_command, whole_program
 from kvservice.cli.settings_parser import COMMON_SETTINGS, config_print_parser, serve_parser
 from kvservice.settings.config import SETTINGS
 from tests.helm.charts import program
@@ -28,7 +28,7 @@ def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, 
 
 
 # Not the parser that conftest.py caches: parsing a subcommand without its parents changes its help option.
-COMMANDS = dict(walk(get_command.__wrapped__(app)))
+COMMANDS = dict(walk(get_command.__wrapped__(whole_program())))
 
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
@@ -63,6 +63,13 @@ def test_every_command_has_examples_that_parse(path: tuple[str, ...], capsys: py
 @pytest.mark.parametrize("path", [(), ("serve",), ("dev",), ("config", "print"), ("ctl", "put")], ids=" ".join)
 def test_all_ways_to_ask_give_the_same_help(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
     assert printed(capsys, "help", *path) == printed(capsys, *path, "--help") == printed(capsys, *path, "-h")
+
+
+@pytest.mark.parametrize("line", ["-h", "ctl -h", "ctl get -h", "ctl get", "ctl gte", "clt", "-- ctl get -h"])
+def test_the_part_of_the_program_that_is_loaded_prints_what_the_whole_does(line, capsys, monkeypatch) -> None:
+    of_part = run_command(line.split()), capsys.readouterr()
+    monkeypatch.setattr("kvservice.cli.program._program_for", lambda _arguments: whole_program())
+    assert (run_command(line.split()), capsys.readouterr()) == of_part
 
 
 def test_help_of_an_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:

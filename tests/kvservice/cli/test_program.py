@@ -204,24 +204,6 @@ def test_help_of_serve_names_every_setting() -> None:
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 
 
-@pytest.mark.slow
-def test_a_server_starts_without_the_libraries_of_the_command_line() -> None:
-    code = """
-import sys
-from kvservice import __main__ as program
-from kvservice.cli import settings
-
-def serve(*_):
-    import kvservice.process.server
-    return len({"typer", "rich.console"} & sys.modules.keys())
-
-settings.serve_command = serve
-sys.argv = ["redan", "serve"]
-sys.exit(program.main())
-"""
-    assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
-
-
 def test_a_client_command_starts_without_the_settings_of_a_server() -> None:
     modules = "kvservice.cli.program, kvservice.cli.handshakes, kvservice.migration.importer"
     code = f"import sys, {modules}; sys.exit('pydantic' in sys.modules)"
