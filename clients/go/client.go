@@ -403,6 +403,12 @@ func (c *Client) authorized(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.options.password)
 }
 
+// The flow-control windows are fixed, because gRPC sizes dynamic ones by sending a PING after nearly every response.
+const (
+	streamWindowBytes     = 4 << 20
+	connectionWindowBytes = 16 << 20
+)
+
 func (c *Client) connection(address string) (*grpc.ClientConn, *Error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -417,6 +423,8 @@ func (c *Client) connection(address string) (*grpc.ClientConn, *Error) {
 		"passthrough:///"+address,
 		grpc.WithTransportCredentials(c.options.transport),
 		grpc.WithNoProxy(),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes),
+		grpc.WithStaticConnWindowSize(connectionWindowBytes),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: time.Second,
