@@ -292,7 +292,7 @@ EXPECTED: Final = {
     "remembers what each node has read": Expected("a retry gets the first reply", DIFFERING),
     "applies entries by its own databases": Expected("equal states", DIFFERING),
     "replays entries by new databases": Expected(
-        "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000)
+        "equal states", DIFFERING._replace(nodes=1, faults=("kill",), pause_us=20_000), seed=1
     ),
     "returns a partly applied call": Expected(("applied once", *REPEATED), SHARED._replace(is_prepared=True)),
     "does not close a released connection": Expected(
