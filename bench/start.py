@@ -66,6 +66,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9)
     options = parser.parse_args()
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    os.environ.pop("PYTHONPATH", None)  # It could make every checkout run the same code.
     rounds: dict[Path, list[tuple[float, ...]]] = {checkout: [] for checkout in options.checkouts}
     for number in range(options.rounds + 1):
         for checkout in reversed(rounds) if number % 2 else rounds:
