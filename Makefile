@@ -326,7 +326,7 @@ core-coverage: install ## Check that the tests of the consensus core cover all i
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Compare with Redis and Valkey, 35 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-bench bench-tools ## Compare with Redis, 40 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: soak

@@ -4,6 +4,7 @@ Usage: python -m bench.pairs [--rounds N] [--nodes N] [--keys N] [--load "KIND C
 A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set, get or script (AMOUNT requests
 by redis-benchmark), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that
 waits for each reply is ``--load "set 1 1 500"``. The kind redan-password is redan with `requirepass` on the leader.
+redan-ids adds a request id to each Set, and redan-client uses the Go client package of each tree, which does so too.
 
 What a host does to a machine of its own lasts for minutes and changes rates by a quarter, so medians of runs that
 follow each other differ by 5 to 10 % where nothing has changed. Here a round takes seconds, every tree has its turn in
@@ -146,8 +147,12 @@ def run_one(cluster: RedanCluster, leader: int, program: Path, load: str, keys: 
     if kind == "redan-password":
         with password_on(cluster.resp_ports[leader]):
             return run_one(cluster, leader, program, f"redan {clients} {pipeline} {amount}", keys)
+    if kind == "redan-client":
+        program = build()
     endpoint = [cluster.endpoints[leader]]
     written = run_grpc_load(program, cast(Target, kind), endpoint, clients=int(clients), seconds=float(amount))
+    if written.errors:
+        raise RuntimeError(f"{written.errors} writes of {kind} failed")
     return written.rate, written.writes
 
 

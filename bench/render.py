@@ -30,7 +30,8 @@ LOADS: Final = ("commands", "limits", "connections", "feeds", "servers")
 APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "one-node": partial(apps.beside_peers, nodes=1),
     "three-nodes": partial(apps.beside_peers, nodes=3),
-    "follower": apps.follower_beside_leader,
+    "latency": apps.latencies,
+    "limited-user": apps.limited_user,
     "first-script": apps.first_scripts,
     "headlines": apps.headlines,
 }
@@ -73,7 +74,11 @@ def environments(results: Path) -> Iterator[tuple[str, dict[str, Any]]]:
 def origins(results: Path) -> str:
     """Return where the results were measured, and during which of them the machine had other work."""
     machines = dict(environments(results))
-    lines = sorted(set(map(origin, machines.values())))
+    names: dict[str, list[str]] = {}
+    for name, machine in sorted(machines.items()):
+        names.setdefault(origin(machine), []).append(name)
+    commonest_first = sorted(names, key=lambda line: -len(names[line]))
+    lines = commonest_first[:1] + [f"*Except {', '.join(names[line])}:* {line}" for line in commonest_first[1:]]
     if busy := sorted(name for name, machine in machines.items() if machine["busy_cores"] > BUSY_CORES_MAX):
         lines.append(f"*The machine had other work during: {', '.join(busy)}.*")
     return "\n".join(lines)

@@ -1,1 +1,1 @@
-"""What applications do, on one node and on three, beside Redis and Valkey: ``python -m bench.apps``."""
+"""What applications do, on one node and on three, beside Redis: ``python -m bench.apps``."""

@@ -3,17 +3,20 @@
 //     node bullmq.mjs PACKAGES CLIENTS PORT...      the queue connects to the first port, the worker to the second
 //
 // RETAINED_JOBS in the environment is how many completed jobs are kept.
-// Each line of standard input is a number of seconds to add jobs for. The answer is a line with the jobs done and the
-// seconds until the last of them was done. An error, a lost job or a job that ran twice ends the program with 1.
+// Each line of standard input begins with a number of seconds to add jobs for. The answer is a line with the jobs done
+// and the seconds that took. An error, a lost job or a job that ran twice ends the program with 1.
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 const [packages, ...numbers] = process.argv.slice(2);
 const [clients, ...ports] = numbers.map(Number);
 const { Queue, Worker } = createRequire(`${packages}/`)('bullmq');
 // Adding is faster than working. Without a bound, the queue would grow for as long as the load lasts.
 const BACKLOG_MAX = 4 * clients;
+// The share of a run over which the starts of the producers are spread.
+const START_SHARE = 0.01;
 const DRAIN_MS_MAX = 20_000;
 const JOB_OPTIONS = { removeOnComplete: Number(process.env.RETAINED_JOBS ?? 100), attempts: 3 };
 
@@ -43,6 +46,7 @@ worker.on('completed', () => {
 const nextCompletion = () => new Promise((resume) => waiting.push(resume));
 
 async function produce(untilMs) {
+  await sleep(Math.random() * START_SHARE * Math.max(0, untilMs - performance.now()));
   while (performance.now() < untilMs) {
     if (added - completed >= BACKLOG_MAX) await nextCompletion();
     unprocessed.add(added);
@@ -63,5 +67,5 @@ async function work(seconds) {
 }
 
 await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
-for await (const line of createInterface({ input: process.stdin })) await work(Number(line));
+for await (const line of createInterface({ input: process.stdin })) await work(parseFloat(line));
 process.exit(0);

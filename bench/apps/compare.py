@@ -1,11 +1,9 @@
-"""What applications do, on one node and on three, beside Redis and Valkey with ``appendfsync always``.
+"""What applications do, on one node and on three, beside Redis with ``appendfsync always``.
 
-Usage: python -m bench.apps [--rounds N] [--seconds S] [--quick]. A full run takes about 6 minutes, and needs
-``make bench-tools``. To profile one load: ``--load limiter --product redan --nodes 3 --rounds 1 --seconds 10``.
-``--delays`` gives all servers a round trip of 1 ms between them and syncs of 2 ms. ``--shared-connection`` puts the 50
-clients on one connection, as ioredis and Lettuce do.
+Usage: python -m bench.apps [--baseline CHECKOUT] [--rounds N] [--seconds S] [--quick]. A full run takes about 10
+minutes, or 14 with a baseline, and needs ``make bench-tools``. docs/performance.md describes the method.
 
-Guarantees: all servers stay up, and take turns in every round of a load; who goes first rotates. A load is left out of
+Guarantees: the servers of one size take turns in every round of a load; who goes first rotates. A load is left out of
 the result, and the exit code is 1, if a reply or the data that it leaves is wrong, or if the leader changes. Only a
 complete run replaces bench/results/apps.json; others go to bench/results/quick/.
 Leaves to the caller: a machine that does nothing else.
@@ -16,43 +14,57 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, get_args
 
-from bench.apps.deployments import PEERS, Deployment, Product, Route, deployed
+from bench.apps.deployments import PEERS, Deployment, Route, deployed
 from bench.apps.drivers import BULLMQ, Driver, driving
 from bench.apps.first_script import measure_first_scripts
-from bench.apps.loads import COMMANDS, LOADS
+from bench.apps.loads import LIMITED_USER, LOADS
 from bench.apps.tables import SIZES, Result, Series, all_tables
 from bench.lib import interpreter
-from bench.lib.report import environment, significant, write
+from bench.lib.report import commit_of, environment, median, percentile, significant, write
 
 Say = Callable[[str], None]
-ROUNDS: Final = 5
-SECONDS: Final = 0.6
-BULLMQ_FACTOR: Final = 2
-"""BullMQ's rounds are so many times longer, because each ends with a backlog of jobs that has to drain."""
+ROUNDS: Final = 3
+SECONDS: Final = 5.0
+WARM_UP_SHARE: Final = 0.2
+SHARES_OF_CAPACITY: Final = (0.2, 0.5)
 SETTLE_SECONDS: Final = 0.03
 """After its last reply a load leaves work to followers and replicas, which belongs to its processor time."""
+FLUSH: Final = b"FLUSHDB SYNC"
+"""FLUSHALL would restart the timer of Redis's next snapshot."""
 FIRST_SCRIPT: Final = "first-script"
+DEFAULT_LOADS: Final = ("bullmq", "limiter", "lock", "get-1", "set-1", "set-16", FIRST_SCRIPT)
 MICROSECONDS: Final = 1_000_000
 
 
 class Contestant:
     """One load on one deployment by one route, and its rounds so far."""
 
-    def __init__(self, name: str, deployment: Deployment, route: Route, stack: ExitStack, *, is_shared: bool) -> None:
+    def __init__(
+        self, name: str, deployment: Deployment, route: Route, stack: ExitStack, *, is_shared: bool, is_limited: bool
+    ) -> None:
         self.deployment = deployment
         self.jobs = 0
         self.series: Series = {"load": name, "product": deployment.product, "nodes": deployment.nodes, "route": route}
-        self.series |= {"rates": [], "cpu_us": []}
+        self.series |= {"is_limited": is_limited, "rates": [], "cpu_us": [], "snapshots": 0, "latency": {}}
         self._load = LOADS[name]
         self._route = route
         self._ports = deployment.ports(route)
+        if is_limited:
+            deployment.require_ok(LIMITED_USER)
         self._driver: Driver = stack.enter_context(
-            driving(self._load, self._ports, waits_for_replica=deployment.waits_for_replica, is_shared=is_shared)
+            driving(
+                self._load,
+                self._ports,
+                waits_for_replica=deployment.waits_for_replica,
+                is_shared=is_shared,
+                is_limited=is_limited,
+            )
         )
 
     def run(self, seconds: float) -> tuple[float, float]:
@@ -62,26 +74,54 @@ class Contestant:
             jobs, took = self._driver.run(seconds)
         except RuntimeError as error:
             raise RuntimeError(f"{self}: {error}") from None
-        sleep(SETTLE_SECONDS)
-        cpu = self.deployment.cpu_seconds() - cpu_before
-        if self.deployment.ports(self._route) != self._ports:
-            raise RuntimeError(f"{self}: the leader has changed")
-        self.jobs += jobs
+        cpu = self._end_turn(jobs) - cpu_before
         units = jobs * self._load.units
         return significant(units / took, 6), significant(MICROSECONDS * cpu / units, 6)
 
+    def latency(self, seconds: float, rate: float, seed: int) -> tuple[float, float]:
+        """Let so many units a second arrive at random; return the median and 99th percentile of a job's ms."""
+        try:
+            latencies = self._driver.latencies(seconds, rate / self._load.units, seed)
+        except RuntimeError as error:
+            raise RuntimeError(f"{self}: {error}") from None
+        self._end_turn(len(latencies))
+        return percentile(latencies, 50), percentile(latencies, 99)
+
+    def _end_turn(self, jobs: int) -> float:
+        """Leave no work for the turn of another server; return the processor time before the clean-up."""
+        self.jobs += jobs
+        sleep(SETTLE_SECONDS)
+        self.deployment.wait_for_snapshots()
+        cpu = self.deployment.cpu_seconds()
+        if self.deployment.ports(self._route) != self._ports:
+            raise RuntimeError(f"{self}: the leader has changed")
+        if self._load.expires_soon:
+            self.deployment.require_ok(FLUSH)
+            sleep(SETTLE_SECONDS)
+        return cpu
+
     def __str__(self) -> str:
-        return "{load} on {nodes} {product}, {route}".format_map(self.series)
+        user = ", limited user" if self.series["is_limited"] else ""
+        return "{load} on {nodes} {product}, {route}".format_map(self.series) + user
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
     """Return the options; exits with 2 if they make no sense."""
     parser = argparse.ArgumentParser(prog="python -m bench.apps", description="Run the loads of applications.")
-    names, products = [*LOADS, FIRST_SCRIPT], list(get_args(Product))
+    names, products = [*LOADS, FIRST_SCRIPT], [*PEERS, "redan"]
+    with_steps = [name for name, load in LOADS.items() if load.steps]
     parser.add_argument("--rounds", type=int, help=f"alternating rounds (default {ROUNDS})")
-    parser.add_argument("--seconds", type=float, help=f"length of a round (default {SECONDS})")
-    parser.add_argument("--load", nargs="+", choices=names, default=names, dest="loads")
-    parser.add_argument("--product", nargs="+", choices=products, default=products, dest="products")
+    parser.add_argument("--seconds", type=float, help=f"length of each side's turn in a round (default {SECONDS})")
+    parser.add_argument("--load", nargs="+", choices=names, default=list(DEFAULT_LOADS), dest="loads")
+    parser.add_argument("--product", nargs="+", choices=products, default=["redis", "redan"], dest="products")
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="another Redan, built with `make program`")
+    parser.add_argument(
+        "--latency",
+        nargs="*",
+        choices=with_steps,
+        default=["limiter"],
+        help="which of the loads also get random arrivals",
+    )
     parser.add_argument("--nodes", nargs="+", type=int, choices=list(SIZES), default=list(SIZES), dest="sizes")
     parser.add_argument(
         "--route", nargs="+", choices=get_args(Route), dest="routes", help="where Redan's clients connect"
@@ -93,9 +133,18 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     options.rounds = options.rounds or (1 if options.quick else ROUNDS)
     options.seconds = options.seconds or (0.1 if options.quick else SECONDS)
-    is_whole = (options.loads, options.products, options.sizes) == (names, products, list(SIZES))
+    is_whole = all(
+        set(parser.get_default(name)) <= set(getattr(options, name))
+        for name in ("loads", "products", "sizes", "latency")
+    )
+    is_whole &= options.seconds >= SECONDS and options.rounds >= ROUNDS
     is_whole &= not (options.delays or options.shared_connection)
     options.is_complete = is_whole and not (options.quick or options.routes or options.redan_options)
+    if options.baseline:
+        options.baseline = options.baseline.resolve()
+        if not (options.baseline / ".venv").is_dir():
+            parser.error(f"{options.baseline} has no .venv: run `make program` there")
+        options.products = [*options.products, "baseline"]
     return options
 
 
@@ -112,38 +161,66 @@ def routes_of(name: str, deployment: Deployment, chosen: Sequence[Route] | None)
     if deployment.waits_for_replica and LOADS[name].clients == 1:
         # The rate would be that of a timer: see make_primary_ask_replicas in jobs.c.
         return ()
-    if deployment.product != "redan" or deployment.nodes == 1:
+    if deployment.product in PEERS or deployment.nodes == 1:
         return ("all",)
-    return chosen or (get_args(Route) if name in COMMANDS else ("all",))
+    return chosen or ("all",)
+
+
+def in_turns(contestants: Sequence[Contestant], rounds: int) -> Iterator[tuple[int, Contestant]]:
+    """Yield each round's number with each contestant; who goes first rotates."""
+    for number in range(rounds):
+        for place in range(len(contestants)):
+            yield number + 1, contestants[(number + place) % len(contestants)]
+
+
+def measure_rates(contestants: Sequence[Contestant], options: argparse.Namespace, say: Say) -> None:
+    """Add the rates of clients that never pause to each series."""
+    for contestant in contestants:
+        # Not counted: scripts are loaded, and Node compiles BullMQ.
+        contestant.run(options.seconds * WARM_UP_SHARE)
+    for number, contestant in in_turns(contestants, options.rounds):
+        snapshots = contestant.deployment.snapshots()
+        rate, cpu_us = contestant.run(options.seconds)
+        contestant.series["snapshots"] += contestant.deployment.snapshots() - snapshots
+        contestant.series["rates"].append(rate)
+        contestant.series["cpu_us"].append(cpu_us)
+        say(f"round {number}: {contestant}: {rate:,.0f}/s, {cpu_us:.1f} µs")
+
+
+def measure_latencies(contestants: Sequence[Contestant], options: argparse.Namespace, say: Say) -> None:
+    """Add the latencies with random arrivals to each series. All get the same arrivals."""
+    # A slow baseline must not lighten the load of the published figures.
+    capacities = [median(each.series["rates"]) for each in contestants if each.deployment.product != "baseline"]
+    for share in SHARES_OF_CAPACITY:
+        for number, contestant in in_turns(contestants, options.rounds):
+            rate = significant(share * min(capacities))
+            p50, p99 = contestant.latency(options.seconds, rate, seed=number)
+            found = contestant.series["latency"].setdefault(f"{share:.0%}", {"rate": rate, "p50": [], "p99": []})
+            found["p50"].append(p50)
+            found["p99"].append(p99)
+            say(f"round {number}: {contestant}: at {rate:,.0f}/s, p50 {p50:.2f} ms, p99 {p99:.2f} ms")
 
 
 def measure_load(name: str, deployments: Sequence[Deployment], options: argparse.Namespace, say: Say) -> list[Series]:
     """Run all rounds of a load on empty servers. Raise RuntimeError if its results are wrong."""
     load = LOADS[name]
-    seconds = options.seconds * (BULLMQ_FACTOR if name == "bullmq" else 1)
     for deployment in deployments:
+        deployment.require_ok(FLUSH)
         with deployment.client() as client:
-            if (reply := client.call(b"FLUSHALL", b"SYNC")) != b"OK":
-                raise RuntimeError(f"FLUSHALL on {deployment.product} answered {reply!r}")
             load.prepare(client)
     with ExitStack() as stack:
         contestants = [
-            Contestant(name, deployment, route, stack, is_shared=options.shared_connection)
+            Contestant(name, deployment, route, stack, is_shared=options.shared_connection, is_limited=is_limited)
             for deployment in deployments
             # WAITAOF blocks its connection, so clients that share one would wait for each other.
             if not (options.shared_connection and deployment.waits_for_replica)
             for route in routes_of(name, deployment, options.routes)
+            for is_limited in (False, True)
+            if not is_limited or (name, deployment.product, deployment.nodes) == ("limiter", "redan", 1)
         ]
-        for contestant in contestants:
-            # Not counted: scripts are loaded, and Node compiles BullMQ.
-            contestant.run(seconds if name == "bullmq" else min(seconds, SECONDS) / 3)
-        for number in range(options.rounds if contestants else 0):
-            first = number % len(contestants)
-            for contestant in contestants[first:] + contestants[:first]:
-                rate, cpu_us = contestant.run(seconds)
-                contestant.series["rates"].append(rate)
-                contestant.series["cpu_us"].append(cpu_us)
-                say(f"round {number + 1}: {contestant}: {rate:,.0f}/s, {cpu_us:.1f} µs")
+        measure_rates(contestants, options, say)
+        if name in options.latency:
+            measure_latencies([each for each in contestants if not each.series["is_limited"]], options, say)
     for deployment in deployments:
         jobs = sum(contestant.jobs for contestant in contestants if contestant.deployment is deployment)
         with deployment.client() as client:
@@ -156,21 +233,26 @@ def measure(options: argparse.Namespace, say: Say) -> Result:
     """Run the chosen loads. One that fails does not stop the others."""
     result: Result = {"series": [], "first_scripts": {}, "failures": []}
     names = [name for name in LOADS if name in options.loads]
-    with ExitStack() as stack:
-        deployments = [
-            stack.enter_context(deployed(product, nodes, options.redan_options, has_delays=options.delays))
-            for nodes in options.sizes
-            for product in options.products
-            if names
-        ]
-        for deployment in deployments:
-            say(f"{deployment.product} runs as {', '.join(map(str, deployment.pids))}")
-        for name in names:
-            try:
-                result["series"] += measure_load(name, deployments, options, say)
-            except (RuntimeError, OSError) as error:
-                result["failures"].append(f"{name}: {error}")
-                say(f"FAILED {name}: {error}")
+    if options.baseline:
+        result["baseline"] = commit_of(options.baseline)
+    for nodes in options.sizes if names else ():
+        with ExitStack() as stack:
+            deployments = [
+                stack.enter_context(
+                    deployed(
+                        product, nodes, options.redan_options, has_delays=options.delays, baseline=options.baseline
+                    )
+                )
+                for product in options.products
+            ]
+            for deployment in deployments:
+                say(f"{deployment.product} runs as {', '.join(map(str, deployment.pids))}")
+            for name in names:
+                try:
+                    result["series"] += measure_load(name, deployments, options, say)
+                except (RuntimeError, OSError) as error:
+                    result["failures"].append(f"{name}: {error}")
+                    say(f"FAILED {name}: {error}")
     if FIRST_SCRIPT in options.loads and "redan" in options.products:
         try:
             result["first_scripts"] = measure_first_scripts(options.rounds, options.sizes, options.redan_options)

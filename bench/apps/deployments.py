@@ -1,12 +1,13 @@
 """What is compared: one or three servers of Redis, Valkey or Redan, all of which sync every write to disk.
 
-Three of Redis or Valkey are a primary with two replicas. No side compacts its log or takes a snapshot during a run.
+Three of Redis or Valkey are a primary with two replicas. All take snapshots and rewrite logs as by default.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Final, Literal
@@ -16,15 +17,18 @@ from bench.lib.clusters import RedanCluster
 from bench.lib.interpreter import optimised_redan
 from bench.lib.report import TOOLS
 from bench.lib.resp_client import RespClient
-from bench.lib.servers import NO_SNAPSHOTS, Redis, cpu_seconds
+from bench.lib.servers import Redis, cpu_seconds
 
-Product = Literal["redis", "valkey", "redan"]
+Product = Literal["redis", "valkey", "redan", "baseline"]
+"""The baseline is another checkout of Redan."""
 Route = Literal["all", "leader", "follower"]
 """The nodes that clients connect to. The only server of Redis that takes every command is the primary."""
 PEERS: Final[dict[Product, Path]] = {
     "redis": TOOLS / "redis" / "bin" / "redis-server",
     "valkey": TOOLS / "valkey" / "bin" / "valkey-server",
 }
+REDIS_DEFAULTS: Final = ("--save", "3600 1 300 100 60 10000", "--auto-aof-rewrite-percentage", "100")
+"""Restores what the class ``Redis`` turns off."""
 SYNC_SECONDS_MAX: Final = 30.0
 POLL_SECONDS: Final = 0.05
 
@@ -41,11 +45,11 @@ class Deployment:
     @property
     def waits_for_replica(self) -> bool:
         """Whether a client has to ask for what Redan always does: that a write is on a second disk."""
-        return self.product != "redan" and self.nodes > 1
+        return self.product in PEERS and self.nodes > 1
 
     def ports(self, route: Route) -> list[int]:
         """Return the ports for clients; the leader's comes first. Raise RuntimeError if there is no leader."""
-        if self.product != "redan":
+        if self.product in PEERS:
             return [self._ports[0]]
         leaders = [port for port in self._ports if _is_leader(port)]
         if len(leaders) != 1:
@@ -57,6 +61,27 @@ class Deployment:
         """Return a new connection to the leader."""
         return RespClient(self.ports("leader")[0])
 
+    def require_ok(self, command: bytes) -> None:
+        """Send a command to the leader. Raise RuntimeError unless it answers OK."""
+        with self.client() as client:
+            if (reply := client.call(*command.split())) != b"OK":
+                raise RuntimeError(f"{command.decode()} on {self.product} answered {reply!r}")
+
+    def wait_for_snapshots(self) -> None:
+        """Wait until no server writes a snapshot or rewrites its append-only file."""
+        deadline = monotonic() + SYNC_SECONDS_MAX
+        while any(map(_is_saving, self._ports)):
+            if monotonic() > deadline:
+                raise RuntimeError(f"a snapshot of {self.product} did not end within {SYNC_SECONDS_MAX:g} s")
+            sleep(POLL_SECONDS)
+
+    def snapshots(self) -> int:
+        """Return the number of snapshots and rewrites on the leader so far."""
+        with self.client() as client:
+            info = client.info(b"persistence")
+        # Redan reports each snapshot under both names.
+        return int(info["rdb_saves"]) + (int(info["aof_rewrites"]) if self.product in PEERS else 0)
+
     def cpu_seconds(self) -> float:
         """Return the processor time that all servers have used so far."""
         return sum(map(_cpu_seconds_with_children, self.pids))
@@ -66,10 +91,11 @@ class _Nodes(RedanCluster):
     """Redan on an optimised Python. With ``distant_ports``, its peers reach it through those, and its disk is slow."""
 
     distant_ports: Sequence[int] = ()
+    checkout: Path | None = None
 
     def command(self, number: int) -> list[str]:
         arguments = super().command(number)
-        command = [*optimised_redan(), *arguments[arguments.index("serve") :]]
+        command = [*optimised_redan(self.checkout), *arguments[arguments.index("serve") :]]
         if not self.distant_ports:
             return command
         addresses = [f"127.0.0.1:{port}" for port in self.distant_ports]
@@ -84,18 +110,24 @@ class _RedisOnSlowDisk(Redis):
 
 @contextmanager
 def deployed(
-    product: Product, nodes: int, redan_options: Sequence[str] = (), *, has_delays: bool = False
+    product: Product,
+    nodes: int,
+    redan_options: Sequence[str] = (),
+    *,
+    has_delays: bool = False,
+    baseline: Path | None = None,
 ) -> Iterator[Deployment]:
     """Start servers, wait until they replicate, and remove them afterwards. For ``has_delays`` see apps/delays."""
     with ExitStack() as stack:
-        if product == "redan":
-            cluster = stack.enter_context(_Nodes(nodes, [*NO_SNAPSHOTS, *redan_options]))
+        if product not in PEERS:
+            cluster = stack.enter_context(_Nodes(nodes, redan_options))
+            cluster.checkout = baseline if product == "baseline" else None
             cluster.distant_ports = stack.enter_context(distant(cluster.peer_ports)) if has_delays else ()
             cluster.start()
             yield Deployment(product, cluster.resp_ports, cluster.pids)
             return
         servers: list[Redis] = []
-        options = ["--repl-diskless-sync-delay", "0"]
+        options = [*REDIS_DEFAULTS, "--repl-diskless-sync-delay", "0"]
         for _ in range(nodes):
             server = (_RedisOnSlowDisk if has_delays else Redis)("always", options, program=PEERS[product])
             servers.append(stack.enter_context(server))
@@ -126,6 +158,17 @@ def _is_leader(port: int) -> bool:
         return client.info(b"raft")["raft_role"] == "leader"
 
 
+def _is_saving(port: int) -> bool:
+    with RespClient(port) as client:
+        info = client.info(b"persistence")
+    return "1" in (info["rdb_bgsave_in_progress"], info["aof_rewrite_in_progress"])
+
+
 def _cpu_seconds_with_children(pid: int) -> float:
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    return cpu_seconds(pid) + sum(cpu_seconds(int(child)) for child in children)
+    # Redis saves in child processes. The time of those that have ended is in cutime and cstime; see proc(5).
+    ended = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    seconds = cpu_seconds(pid) + sum(map(int, ended)) / os.sysconf("SC_CLK_TCK")
+    for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+        with suppress(OSError):
+            seconds += cpu_seconds(int(child))
+    return seconds

@@ -6,14 +6,16 @@ a run with a wrong one raises RuntimeError. A run ends: the clients give up on a
 
 from __future__ import annotations
 
+import os
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from random import getrandbits
 from typing import Final
 
-from bench.apps.loads import Load, steps_file
+from bench.apps.loads import LIMITED_LOGIN, Load, steps_file
 from bench.lib.report import SCRATCH, TOOLS
 
 HERE: Final = Path(__file__).parent
@@ -30,22 +32,33 @@ class Driver:
 
     def run(self, seconds: float) -> tuple[int, float]:
         """Begin jobs for so many seconds; return how many were done, and the seconds until the last one was."""
+        jobs, took = self._ask(seconds, 0, getrandbits(31))
+        return int(jobs), float(took)
+
+    def latencies(self, seconds: float, rate: float, seed: int) -> list[float]:
+        """Let jobs arrive at random; return the sorted ms from when each was due until it was done. Not for BullMQ."""
+        return sorted(map(float, self._ask(seconds, rate, seed)[2:]))
+
+    def _ask(self, seconds: float, rate: float, seed: int) -> list[bytes]:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         with suppress(BrokenPipeError):
-            self._process.stdin.write(b"%f\n" % seconds)
+            os.write(self._process.stdin.fileno(), b"%f %f %d\n" % (seconds, rate, seed))
         answer = self._process.stdout.readline().split()
         if not answer:
             raise RuntimeError(self._errors.read_text(errors="replace").strip()[-2000:])
-        return int(answer[0]), float(answer[1])
+        return answer
 
 
 @contextmanager
-def driving(load: Load, ports: Sequence[int], *, waits_for_replica: bool, is_shared: bool = False) -> Iterator[Driver]:
+def driving(
+    load: Load, ports: Sequence[int], *, waits_for_replica: bool, is_shared: bool = False, is_limited: bool = False
+) -> Iterator[Driver]:
     """Start the client of a load, with its connections spread over the ports, and end it afterwards.
 
-    ``is_shared``: all clients use one connection. BullMQ makes its own in any case.
+    ``is_shared``: all clients use one connection. ``is_limited``: they log in as the limited user. BullMQ ignores both.
     """
+    environment = os.environ | ({"JOBS_AUTH": LIMITED_LOGIN} if is_limited else {})
     SCRATCH.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="driver-", dir=SCRATCH) as folder:
         steps, errors = Path(folder) / "steps", Path(folder) / "errors"
@@ -58,7 +71,7 @@ def driving(load: Load, ports: Sequence[int], *, waits_for_replica: bool, is_sha
         with (
             errors.open("wb") as log,
             subprocess.Popen(
-                list(map(str, command)), bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+                list(map(str, command)), env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
             ) as process,
         ):
             try:
@@ -75,6 +88,8 @@ def built(name: str, *flags: str) -> Path:
         # Renamed into place, because another run may be executing the old one.
         with tempfile.TemporaryDirectory(dir=SCRATCH) as folder:
             made = Path(folder) / name
-            subprocess.run(["cc", "-O2", "-Wall", *flags, "-o", made, source], check=True, timeout=BUILD_SECONDS_MAX)
+            subprocess.run(
+                ["cc", "-O2", "-Wall", *flags, "-o", made, source, "-lm"], check=True, timeout=BUILD_SECONDS_MAX
+            )
             made.replace(program)
     return program

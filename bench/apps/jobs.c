@@ -14,19 +14,27 @@
        @U@@@@@@@@@@    a number that no other job of this process has
        @T@@@@@@@@@@@   the time at which the job began, in ms
 
-   Each line of standard input is a number of seconds to work for. The answer is a line with the jobs done and the
-   seconds until the last of them was done. An unexpected reply ends the program with 1. */
+   Each line of standard input is SECONDS RATE SEED. With a RATE of 0, the clients start at random times, and each
+   begins its next job when the last is done. Otherwise RATE jobs a second become due at random times (a Poisson
+   process), whatever the server does. A job that finds no idle client waits, and its latency counts from when it was
+   due. The same SEED gives the same times.
+
+   The answer is a line with the jobs done, the seconds that took and, with a RATE, the latency of each job in ms. An
+   unexpected reply ends the program with 1. JOBS_AUTH in the environment is the arguments of AUTH. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
+#include <math.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/timerfd.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { STEPS_MAX = 16, REPLIES_MAX = 64, BUFFER_BYTES = 1 << 15, EVENTS_MAX = 256, SILENCE_SECONDS_MAX = 20 };
+static const double START_SHARE = 0.01; /* of a run, over which the starts of the clients are spread on average */
 
 struct text {
     int size;
@@ -43,6 +51,7 @@ struct client {
     struct client *next; /* whose replies follow on that connection */
     int step, replies_seen;
     long long key, unique, began_ms;
+    double due;
 };
 
 struct connection {
@@ -52,7 +61,7 @@ struct connection {
 };
 
 static struct step steps[STEPS_MAX];
-static int step_count, first_port, waits_for_replica;
+static int step_count, first_port, timer, waits_for_replica;
 static long long key_count, jobs_begun;
 
 static void fail(const char *message) {
@@ -175,6 +184,12 @@ static int connected(int port) {
     return connection;
 }
 
+static void authenticate(int connection, const char *credentials) {
+    char reply[5];
+    dprintf(connection, "AUTH %s\r\n", credentials);
+    if (recv(connection, reply, sizeof reply, MSG_WAITALL) != sizeof reply || reply[0] != '+') fail("AUTH is refused");
+}
+
 /* A replica of Redis answers the primary's request for its offset before it syncs, and reports the sync only with the
    next request, or within a second. Clients that all wait in WAITAOF cause no next request, so the run would measure
    that timer. A WAIT that cannot be satisfied makes the primary ask again. */
@@ -195,25 +210,52 @@ static int wait_for_replies(int poller, struct epoll_event *events) {
     return count;
 }
 
-static void work(int poller, struct client *clients, int client_count, double seconds) {
+static double random_interval(double rate) { return -log(1 - drand48()) / rate; }
+
+static void set_timer(double at) {
+    struct itimerspec when = {.it_value = {.tv_sec = at, .tv_nsec = (at - floor(at)) * 1e9}};
+    if (timerfd_settime(timer, TFD_TIMER_ABSTIME, &when, NULL)) fail("cannot set the timer");
+}
+
+static void work(int poller, struct client *clients, int client_count, double seconds, double rate) {
     struct epoll_event events[EVENTS_MAX];
-    double began = seconds_of(CLOCK_MONOTONIC);
-    long long done = 0;
-    for (int i = 0; i < client_count; i++) send_step(&clients[i]);
-    for (int busy = client_count; busy;) {
-        int count = wait_for_replies(poller, events);
+    struct client *idle[client_count]; /* a ring, so that jobs use all connections in turn */
+    long long taken = 0, returned = 0, done = 0;
+    for (; returned < client_count; returned++) idle[returned] = &clients[returned];
+    char *latencies;
+    size_t latencies_size;
+    FILE *record = open_memstream(&latencies, &latencies_size);
+    if (!record) fail("out of memory");
+    double began = seconds_of(CLOCK_MONOTONIC), end = began + seconds, due = began, timer_at = 0;
+    for (;;) {
+        while (due < end && taken < returned && due <= seconds_of(CLOCK_MONOTONIC)) {
+            struct client *client = idle[taken++ % client_count];
+            client->due = due;
+            send_step(client);
+            if (rate) due += random_interval(rate);
+            else due = taken < client_count ? due + random_interval(client_count / (START_SHARE * seconds)) : end;
+        }
+        int all_idle = returned - taken == client_count;
+        if (all_idle && due >= end) break;
+        if (due < end && taken < returned && due != timer_at) set_timer(timer_at = due);
+        int count = all_idle ? epoll_wait(poller, events, EVENTS_MAX, 1000) : wait_for_replies(poller, events);
         for (int i = 0; i < count; i++) {
+            if (!events[i].data.ptr) continue; /* the timer */
             receive(events[i].data.ptr);
             for (struct client *client; (client = answered_client(events[i].data.ptr));) {
                 client->step = (client->step + 1) % step_count;
                 done += client->step == 0;
-                if (client->step == 0 && seconds_of(CLOCK_MONOTONIC) > began + seconds) busy--;
+                double now = seconds_of(CLOCK_MONOTONIC);
+                if (client->step == 0 && rate) fprintf(record, " %.3f", 1000 * (now - client->due));
+                if (client->step == 0 && (rate || now > end)) idle[returned++ % client_count] = client;
                 else send_step(client);
             }
         }
     }
-    printf("%lld %.6f\n", done, seconds_of(CLOCK_MONOTONIC) - began);
+    if (fclose(record)) fail("out of memory");
+    printf("%lld %.6f%s\n", done, seconds_of(CLOCK_MONOTONIC) - began, latencies);
     fflush(stdout);
+    free(latencies);
 }
 
 int main(int argc, char **argv) {
@@ -229,9 +271,16 @@ int main(int argc, char **argv) {
     for (int i = 0; i < connection_count; i++) {
         struct connection *connection = &connections[i];
         connection->socket = connected(atoi(argv[5 + i % (argc - 5)]));
+        if (getenv("JOBS_AUTH")) authenticate(connection->socket, getenv("JOBS_AUTH"));
         epoll_ctl(poller, EPOLL_CTL_ADD, connection->socket, &(struct epoll_event){EPOLLIN, {.ptr = connection}});
     }
     for (int i = 0; i < client_count; i++) clients[i].connection = &connections[i % connection_count];
-    for (double seconds; scanf("%lf", &seconds) == 1;) work(poller, clients, client_count, seconds);
+    timer = timerfd_create(CLOCK_MONOTONIC, 0);
+    epoll_ctl(poller, EPOLL_CTL_ADD, timer, &(struct epoll_event){EPOLLIN | EPOLLET, {.ptr = NULL}});
+    long seed;
+    for (double seconds, rate; scanf("%lf %lf %ld", &seconds, &rate, &seed) == 3;) {
+        srand48(seed);
+        work(poller, clients, client_count, seconds, rate);
+    }
     return 0;
 }

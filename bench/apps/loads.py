@@ -29,6 +29,8 @@ redis.call('PEXPIRE', KEYS[1], window)
 return {1, used + 1}
 """
 UNLOCK: Final = b"if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
+LIMITED_USER: Final = b"ACL SETUSER app reset on >word ~rate:* +@all -@dangerous"
+LIMITED_LOGIN: Final = "app word"
 
 Exchange = tuple[str, str]
 """A command, with spaces between its arguments, and the beginning of its reply in RESP2."""
@@ -54,6 +56,8 @@ class Load(NamedTuple):
     clients: int = 50
     units: int = 1
     """How many units of the rate one job is: a pipeline counts each of its commands."""
+    expires_soon: bool = False
+    """Whether its keys must be deleted after a turn, because they would expire during the turn of another server."""
 
 
 def writing(*exchanges: Exchange) -> Step:
@@ -103,6 +107,7 @@ APPLICATIONS: Final = {
         "Rate limiter",
         (writing((f"EVALSHA {sha1(LIMITER).hexdigest()} 1 rate:{KEY} {TIME} 10000 1000 {UNIQUE}", "*2\r\n:1\r\n")),),
         lambda client: client.call(b"SCRIPT", b"LOAD", LIMITER),
+        expires_soon=True,
     ),
     "lock": Load(
         "Lock",

@@ -1,8 +1,8 @@
-"""The tables of a result of bench/apps, as Markdown. Figures are medians of the rounds."""
+"""The tables of a result of bench/apps, as Markdown. A ratio is the median of the ratios within each round."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from bench.apps.loads import COMMANDS, LOADS
@@ -11,24 +11,58 @@ from bench.lib.report import median, table
 
 Result = dict[str, Any]
 Series = dict[str, Any]
-"""The rounds of one load on one deployment: load, product, nodes, route, and the lists ``rates`` and ``cpu_us``."""
-HEADLINES: Final = ("get-1", "set-1", "get-16", "set-16", "bullmq", "limiter")
+"""The rounds of one load on one deployment, as ``Contestant`` records them."""
 SIZES: Final = {1: "One node", 3: "Three nodes"}
-PEER_NAMES: Final = {"redis": "Redis", "valkey": "Valkey"}
+
+
+def rates(result: Result, nodes: int) -> Table:
+    """Return the rates, ratios and processor times for one size of deployment."""
+    names = _names(result)
+    others = [product for product in names if product != "redan"]
+    rows: list[list[Cell]] = []
+    for name, load in LOADS.items():
+        found = {product: _find(result, name, product, nodes) for product in names}
+        if any(found.values()):
+            ratios = [_ratio(found.get("redan"), found[product]) for product in others]
+            snapshots = " / ".join(str(each["snapshots"]) if each else "–" for each in found.values())
+            rows.append(
+                [load.title, _medians(found.values(), "rates"), *ratios, _medians(found.values(), "cpu_us"), snapshots]
+            )
+    head = ["Load", f"Per second: {' / '.join(names.values())}", *(f"Ratio to {names[each]}" for each in others)]
+    return Table("", [*head, "Processor, µs", "Snapshots"], rows)
 
 
 def beside_peers(result: Result, nodes: int) -> str:
-    """Return the rates and processor times of all products, for one size of deployment."""
-    rows: list[list[Cell]] = []
-    for name, load in LOADS.items():
-        peers = [_find(result, name, product, nodes) for product in PEER_NAMES]
-        ours, faster = _find(result, name, "redan", nodes), _faster_peer(result, name, nodes)
-        if ours or faster:
-            rates = [_median(series, "rates") for series in (*peers, ours)]
-            costs = [_median(series, "cpu_us") for series in (faster, ours)]
-            rows.append([load.title, *rates, _ratio(ours, faster), _spread(ours, faster), *costs])
-    head = ["Load", "Redis, /s", "Valkey, /s", "Redan, /s", "Ratio", "In the rounds", "Faster peer, µs", "Redan, µs"]
+    """Return ``rates`` as Markdown."""
+    _title, head, rows = rates(result, nodes)
     return _table(head, rows)
+
+
+def latencies(result: Result) -> str:
+    """Return the latencies with random arrivals."""
+    names = _names(result)
+    others = [product for product in names if product != "redan"]
+    rows: list[list[Cell]] = []
+    for ours in _matching(result, product="redan", route="all"):
+        sides = {product: _find(result, ours["load"], product, ours["nodes"]) for product in names}
+        for share, own in ours["latency"].items():
+            found = {product: series["latency"][share] if series else None for product, series in sides.items()}
+            load = [LOADS[ours["load"]].title, ours["nodes"], f"{cell_text(own['rate'])} ({share})"]
+            for what in ("p50", "p99"):
+                ratios = [_ratio(own, found[product], what) for product in others]
+                rows.append([*load, what, _medians(found.values(), what), *ratios])
+    head = ["Load", "Nodes", "Arrivals/s", "Percentile", f"ms: {' / '.join(names.values())}"]
+    return _table([*head, *(f"Ratio to {names[product]}" for product in others)], rows)
+
+
+def limited_user(result: Result) -> str:
+    """Return a limited user's rate and processor time, beside those of the default user."""
+    rows: list[list[Cell]] = []
+    for limited in _matching(result, is_limited=True):
+        default = _find(result, limited["load"], "redan", limited["nodes"])
+        ratios = [_ratio(limited, default, what) for what in ("rates", "cpu_us")]
+        rows.append([LOADS[limited["load"]].title, _medians([default, limited], "rates"), *ratios])
+    return _table(["Load", "Per second: default / limited user", "Ratio", "Ratio of processor time"], rows)
 
 
 def follower_beside_leader(result: Result) -> str:
@@ -37,21 +71,9 @@ def follower_beside_leader(result: Result) -> str:
     for name, load in LOADS.items():
         leader, follower = (_find(result, name, "redan", 3, route) for route in ("leader", "follower"))
         if leader or follower:
-            rates, costs = ([_median(series, what) for series in (leader, follower)] for what in ("rates", "cpu_us"))
-            rows.append([load.title, *rates, _ratio(follower, leader), _spread(follower, leader), *costs])
-    head = ["Load", "Leader, /s", "Follower, /s", "Ratio", "In the rounds", "Leader, µs", "Follower, µs"]
-    return _table(head, rows)
-
-
-def with_delays(result: Result, shared: Result) -> Table:
-    """Return the rates of three nodes beside the faster peer, and with all clients on one connection."""
-    rows: list[list[Cell]] = []
-    for name, load in LOADS.items():
-        if ours := _find(result, name, "redan", 3):
-            faster, on_one = _faster_peer(result, name, 3), _find(shared, name, "redan", 3)
-            rates = [_median(series, "rates") for series in (faster, ours)]
-            rows.append([load.title, *rates, _ratio(ours, faster), _spread(ours, faster), _median(on_one, "rates")])
-    return Table("", ["Load", "Faster peer, /s", "Redan, /s", "Ratio", "In the rounds", "One connection, /s"], rows)
+            both = leader, follower
+            rows.append([load.title, _medians(both, "rates"), _ratio(follower, leader), _medians(both, "cpu_us")])
+    return _table(["Load", "Per second: leader / follower", "Ratio", "Processor, µs"], rows)
 
 
 def first_scripts(result: Result) -> str:
@@ -66,46 +88,47 @@ def first_scripts(result: Result) -> str:
 def headlines(result: Result) -> str:
     """Return the few figures that the README shows."""
     rows: list[list[Cell]] = []
-    for name in HEADLINES:
+    for name in dict.fromkeys(series["load"] for series in result["series"]):
         row: list[Cell] = [f"{LOADS[name].title}, {'commands' if name in COMMANDS else 'jobs'}/s"]
         for nodes in SIZES:
             ours = _find(result, name, "redan", nodes)
-            row += [_median(ours, "rates"), _ratio(ours, _faster_peer(result, name, nodes))]
+            row += [_medians([ours], "rates"), _ratio(ours, _find(result, name, "redis", nodes))]
         rows.append(row)
-    return _table(["Load", *(word for size in SIZES.values() for word in (size, "Ratio"))], rows)
+    return _table(["Load", *(word for size in SIZES.values() for word in (size, "Ratio to Redis"))], rows)
 
 
 def all_tables(result: Result) -> str:
     """Return every table that has rows, each under its title."""
     parts = {title: beside_peers(result, nodes) for nodes, title in SIZES.items()}
     parts["Three nodes, all clients at the leader or at one follower"] = follower_beside_leader(result)
+    parts["Latency with random arrivals"] = latencies(result)
+    parts["A limited user"] = limited_user(result)
     parts["The first script"] = first_scripts(result)
     return "\n\n".join(f"{title}:\n\n{text}" for title, text in parts.items() if text)
 
 
+def _names(result: Result) -> dict[str, str]:
+    names = {"redis": "Redis", "valkey": "Valkey", "baseline": result.get("baseline") or "baseline", "redan": "Redan"}
+    return {product: name for product, name in names.items() if _matching(result, product=product)}
+
+
+def _matching(result: Result, **wanted: object) -> list[Series]:
+    return [series for series in result["series"] if wanted.items() <= series.items()]
+
+
 def _find(result: Result, load: str, product: str, nodes: int, route: str = "all") -> Series | None:
-    wanted = {"load": load, "product": product, "nodes": nodes, "route": route}
-    return next((series for series in result["series"] if wanted.items() <= series.items()), None)
+    return next(iter(_matching(result, load=load, product=product, nodes=nodes, route=route, is_limited=False)), None)
 
 
-def _faster_peer(result: Result, load: str, nodes: int) -> Series | None:
-    peers = [series for product in PEER_NAMES if (series := _find(result, load, product, nodes))]
-    return max(peers, key=lambda series: median(series["rates"]), default=None)
+def _medians(sides: Iterable[Series | None], what: str) -> str:
+    return " / ".join(cell_text(median(series[what]) if series else None) for series in sides)
 
 
-def _median(series: Series | None, what: str) -> float | None:
-    return median(series[what]) if series else None
-
-
-def _ratio(series: Series | None, base: Series | None) -> str | None:
-    return f"{median(series['rates']) / median(base['rates']):.2f}" if series and base else None
-
-
-def _spread(series: Series | None, base: Series | None) -> str | None:
+def _ratio(series: Series | None, base: Series | None, what: str = "rates") -> str | None:
     if not series or not base:
         return None
-    ratios = [rate / other for rate, other in zip(series["rates"], base["rates"], strict=True)]
-    return f"{min(ratios):.2f} to {max(ratios):.2f}"
+    ratios = [value / other for value, other in zip(series[what], base[what], strict=True)]
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[Cell]]) -> str:

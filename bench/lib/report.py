@@ -39,7 +39,7 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
     """Return what a figure depends on besides the program: machine, system, versions, date."""
     return {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
-        "commit": _output("git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"),
+        "commit": commit_of(ROOT),
         "cpu": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gib": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30),
@@ -55,6 +55,11 @@ def environment(data_directory: Path = ROOT) -> dict[str, Any]:
             **{name: _package_version(name) for name in PACKAGES},
         },
     }
+
+
+def commit_of(checkout: Path) -> str:
+    """Return the short name of a checkout's commit, or an empty string if git does not know it."""
+    return _output("git", "-C", str(checkout), "rev-parse", "--short", "HEAD")
 
 
 def write(name: str, content: dict[str, Any], *, quick: bool) -> Path:

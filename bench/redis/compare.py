@@ -1,6 +1,6 @@
 """Redan beside redis-server: one node of each, in one run.
 
-Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes about 35 minutes.
+Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes about 40 minutes.
 Sections: commands, limits (of memory; listeners), tls, wakeups, feeds, flood, connections,
 million (memory, stall, start-up), grpc, and apps, which is ``python -m bench.apps`` and has a result file of its own.
 

@@ -1,17 +1,22 @@
-"""The loads of applications notice wrong results, and their tables compare Redan with the faster peer."""
+"""The loads of applications notice wrong results, and their tables compare the sides round by round."""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from bench.apps import tables
 from bench.apps.compare import measure_load, parse
-from bench.apps.deployments import Deployment, deployed
+from bench.apps.deployments import REDIS_DEFAULTS, Deployment, deployed
 from bench.apps.drivers import driving
-from bench.apps.loads import LOADS, steps_file
+from bench.apps.loads import LIMITED_USER, LOADS, Load, reading, steps_file
+from bench.lib.interpreter import optimised_redan
+from bench.lib.report import ROOT
 from bench.lib.servers import Redis
 
 
@@ -20,7 +25,7 @@ def redis() -> Iterator[Deployment]:
     for program in ("redis-server", "cc"):
         if shutil.which(program) is None:
             pytest.skip(f"{program} is not installed")
-    with Redis("os") as server:
+    with Redis("os", REDIS_DEFAULTS) as server:
         server.start()
         yield Deployment("redis", [server.port], [server.pid])
 
@@ -29,7 +34,7 @@ def measured(name: str, deployment: Deployment) -> list[tables.Series]:
     return measure_load(name, [deployment], parse(["--rounds", "2", "--seconds", "0.01"]), lambda _text: None)
 
 
-@pytest.mark.parametrize("name", ["limiter", "lock", "sessions", "leaderboard", "sidekiq"])
+@pytest.mark.parametrize("name", ["lock", "sessions", "leaderboard", "sidekiq"])
 def test_a_load_gets_the_replies_and_leaves_the_data_that_it_expects(name: str, redis: Deployment) -> None:
     [series] = measured(name, redis)
     assert len(series["rates"]) == len(series["cpu_us"]) == 2
@@ -53,7 +58,7 @@ def test_clients_that_share_a_connection_get_their_own_replies(name: str, redis:
     with redis.client() as client:
         before = int(client.info(b"stats")["total_connections_received"])
         measure_load(name, [redis], options, lambda _text: None)
-        assert int(client.info(b"stats")["total_connections_received"]) - before < 10
+        assert int(client.info(b"stats")["total_connections_received"]) - before < LOADS[name].clients
 
 
 @pytest.mark.slow
@@ -79,17 +84,68 @@ def test_only_steps_that_write_wait_for_a_replica() -> None:
 
 def test_only_a_complete_run_replaces_the_result_that_documents_show() -> None:
     assert parse(["--rounds", "7"]).is_complete
-    for arguments in ("--quick", "--load lock", "--product redan", "--nodes 3", "--route leader", "--delays"):
+    for arguments in (
+        "--quick",
+        "--load lock",
+        "--product redan",
+        "--nodes 3",
+        "--route leader",
+        "--delays",
+        "--seconds 4.9",
+        "--rounds 2",
+        "--latency",
+    ):
         assert not parse(arguments.split()).is_complete
 
 
-def test_the_ratio_and_the_processor_time_are_those_of_the_faster_peer() -> None:
-    rounds = {"redis": ([100, 900, 100], 5), "valkey": ([200, 100, 400], 7), "redan": ([100, 100, 100], 9)}
-    series = [
-        {"load": "lock", "product": product, "nodes": 3, "route": "all", "rates": rates, "cpu_us": [cpu_us] * 3}
-        for product, (rates, cpu_us) in rounds.items()
-    ]
-    [row] = tables.beside_peers({"series": series}, 3).splitlines()[2:]
-    cells = [cell.strip() for cell in row.split("|")[1:-1]]
-    assert cells == ["Lock", "100", "200", "100", "0.50", "0.25 to 1.00", "7", "9"]
-    assert tables.beside_peers({"series": series}, 1) == ""
+def test_ratios_are_medians_of_the_ratios_within_rounds() -> None:
+    rounds = {"redis": [100, 200, 400], "baseline": [45, 10, 100], "redan": [90, 20, 300]}
+    common = {"load": "lock", "nodes": 3, "route": "all", "is_limited": False, "cpu_us": [7] * 3, "snapshots": 0}
+    result = {"series": [common | {"product": product, "rates": rates} for product, rates in rounds.items()]}
+    [row] = tables.rates(result, 3).rows
+    assert row[:4] == ["Lock", "200 / 45 / 90", "0.75 (0.10 to 0.90)", "2.00 (2.00 to 3.00)"]
+    assert tables.beside_peers(result, 1) == ""
+
+
+@pytest.mark.slow
+def test_latency_is_measured_at_a_fifth_and_at_half_of_the_capacity(redis: Deployment) -> None:
+    [series] = measured("limiter", redis)
+    capacity = sum(series["rates"]) / 2
+    assert [each["rate"] / capacity for each in series["latency"].values()] == pytest.approx([0.2, 0.5], rel=0.01)
+    assert [len(each["p99"]) for each in series["latency"].values()] == [2, 2]
+
+
+@pytest.mark.slow
+def test_jobs_that_wait_for_a_client_are_all_done_and_count_their_wait(redis: Deployment) -> None:
+    # The only client needs at least 1 ms for each job, and about 100 are due within 1 ms.
+    redis.require_ok(b"CONFIG SET hz 500")
+    load = Load("Slow", (reading(("BLPOP missing 0.002", "*-1")),), clients=1)
+    with driving(load, redis.ports("all"), waits_for_replica=False) as driver:
+        latencies = driver.latencies(0.001, 100_000, seed=1)
+    assert 70 < len(latencies) < 130
+    assert [place for place, ms in enumerate(latencies) if ms < place] == []
+
+
+def test_the_clients_of_a_limited_user_are_limited(redis: Deployment) -> None:
+    redis.require_ok(LIMITED_USER)
+    with (
+        driving(LOADS["set-1"], redis.ports("all"), waits_for_replica=False, is_limited=True) as driver,
+        pytest.raises(RuntimeError, match="NOPERM"),
+    ):
+        driver.run(0.01)
+
+
+def test_redis_has_its_default_snapshots_and_they_are_counted(redis: Deployment) -> None:
+    before = redis.snapshots()
+    with redis.client() as client:
+        assert client.call(b"CONFIG", b"GET", b"save") == [b"save", b"3600 1 300 100 60 10000"]
+        client.call(b"BGSAVE")
+        redis.wait_for_snapshots()
+        assert client.info(b"persistence")["rdb_bgsave_in_progress"] == "0"
+    assert redis.snapshots() == before + 1
+
+
+def test_a_baseline_runs_its_own_code(tmp_path: Path) -> None:
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    (tmp_path / "kvservice.py").write_text("print('baseline')")
+    assert subprocess.check_output(optimised_redan(tmp_path), cwd=ROOT, timeout=30) == b"baseline\n"

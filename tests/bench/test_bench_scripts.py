@@ -86,14 +86,15 @@ def test_a_section_of_the_comparison_measures_both_servers_in_every_round(sectio
 
 def test_every_load_of_applications_runs_on_every_product_and_can_be_shown(tmp_path: Path) -> None:
     skip_without_bench_tools()
-    content = ran([sys.executable, "-m", "bench", "--quick", "--only", "apps"], tmp_path)
+    command = [sys.executable, "-m", "bench.apps", "--quick", "--baseline", str(ROOT), "--load", *LOADS, "first-script"]
+    content = ran([*command, "--product", "redis", "valkey", "redan"], tmp_path)
     measured = [(each["load"], each["product"], each["nodes"]) for each in content["series"] if each["route"] == "all"]
     left_out = {("set-alone", "redis", 3), ("set-alone", "valkey", 3)}
-    assert set(measured) == set(product(LOADS, ("redis", "valkey", "redan"), (1, 3))) - left_out
+    assert set(measured) == set(product(LOADS, ("redis", "valkey", "redan", "baseline"), (1, 3))) - left_out
     assert len(content["first_scripts"]) == 3
     for part in APPS:
         shown = figures_of(f"apps {part}", tmp_path / "quick")
-        assert shown.count("\n|") >= 3
+        assert shown.count("\n|") >= (2 if part == "limited-user" else 3)
         assert all("one client" in row for row in shown.splitlines() if "–" in row), "a figure is missing"
 
 

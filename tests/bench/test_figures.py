@@ -168,7 +168,16 @@ def test_the_documents_show_the_results_that_are_kept() -> None:
     assert render.main(["--check"]) == 0, "run make bench-docs"
 
 
-def test_all_results_are_shown_and_come_from_one_commit_and_machine() -> None:
+def test_all_results_are_shown() -> None:
     pages = "".join((ROOT / page).read_text() for page in render.PAGES)
     assert [path.stem for path in RESULTS.glob("*.json") if f"<!-- figures: {path.stem} " not in pages] == []
-    assert len({(machine["commit"], machine["cpu"]) for _name, machine in render.environments(RESULTS)}) == 1
+
+
+def test_results_of_another_commit_are_named_with_it(tmp_path: Path) -> None:
+    machine = environment() | {"busy_cores": 0}
+    for name, commit in {"apps": "new", "backup": "old", "idle": "old"}.items():
+        (tmp_path / f"{name}.json").write_text(json.dumps({"environment": machine | {"commit": commit}}))
+    most, exception = render.origins(tmp_path).splitlines()
+    assert "commit old" in most
+    assert exception.startswith("*Except apps:*")
+    assert "commit new" in exception
