@@ -25,6 +25,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Final, NamedTuple, cast
@@ -114,9 +115,11 @@ def serve(program: Path, nodes: int, keys: int) -> None:
         # A tree of some age has no method for this.
         pids = [vars(cluster)["_processes"][number].pid for number in cluster.numbers]
         say([])
+        own_program = cache(build)
         for line in sys.stdin:
+            client = own_program() if line.startswith("redan-client") else program
             before = list(map(cpu_seconds, pids))
-            rate, count = run_one(cluster, leader, program, line, keys)
+            rate, count = run_one(cluster, leader, client, line, keys)
             used = [after - earlier for after, earlier in zip(map(cpu_seconds, pids), before, strict=True)]
             cluster.rest()
             if cluster.leader() != leader:
@@ -147,8 +150,6 @@ def run_one(cluster: RedanCluster, leader: int, program: Path, load: str, keys: 
     if kind == "redan-password":
         with password_on(cluster.resp_ports[leader]):
             return run_one(cluster, leader, program, f"redan {clients} {pipeline} {amount}", keys)
-    if kind == "redan-client":
-        program = build()
     endpoint = [cluster.endpoints[leader]]
     written = run_grpc_load(program, cast(Target, kind), endpoint, clients=int(clients), seconds=float(amount))
     if written.errors:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from statistics import median
 from typing import Any, Final
 
 from bench.apps.loads import COMMANDS, LOADS
 from bench.lib.experiment import Cell, Table, cell_text
-from bench.lib.report import median, table
+from bench.lib.report import table
 
 Result = dict[str, Any]
 Series = dict[str, Any]
