@@ -4,6 +4,7 @@ Usage: python -m bench.pairs [--rounds N] [--nodes N] [--keys N] [--load "KIND C
 A tree is a checkout; the interpreter is the one of its .venv if it has one. KIND is set, get or script (AMOUNT requests
 by redis-benchmark), or redan or redan-pipeline (the Go client: Set, or batches of 100; AMOUNT seconds). One client that
 waits for each reply is ``--load "set 1 1 500"``. The kind redan-password is redan with `requirepass` on the leader.
+redan-ids adds a request id to each Set, and redan-client uses the Go client package of each tree, which does so too.
 
 What a host does to a machine of its own lasts for minutes and changes rates by a quarter, so medians of runs that
 follow each other differ by 5 to 10 % where nothing has changed. Here a round takes seconds, every tree has its turn in
@@ -24,6 +25,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Final, NamedTuple, cast
@@ -113,9 +115,11 @@ def serve(program: Path, nodes: int, keys: int) -> None:
         # A tree of some age has no method for this.
         pids = [vars(cluster)["_processes"][number].pid for number in cluster.numbers]
         say([])
+        own_program = cache(build)
         for line in sys.stdin:
+            client = own_program() if line.startswith("redan-client") else program
             before = list(map(cpu_seconds, pids))
-            rate, count = run_one(cluster, leader, program, line, keys)
+            rate, count = run_one(cluster, leader, client, line, keys)
             used = [after - earlier for after, earlier in zip(map(cpu_seconds, pids), before, strict=True)]
             cluster.rest()
             if cluster.leader() != leader:
@@ -148,6 +152,8 @@ def run_one(cluster: RedanCluster, leader: int, program: Path, load: str, keys: 
             return run_one(cluster, leader, program, f"redan {clients} {pipeline} {amount}", keys)
     endpoint = [cluster.endpoints[leader]]
     written = run_grpc_load(program, cast(Target, kind), endpoint, clients=int(clients), seconds=float(amount))
+    if written.errors:
+        raise RuntimeError(f"{written.errors} writes of {kind} failed")
     return written.rate, written.writes
 
 
