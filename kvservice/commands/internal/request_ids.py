@@ -177,7 +177,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
             spec.check_growth(command, length_of, bytes_max)
 
     specs = _NAMES.specs(
-        run if _compiled is None else _compiled.in_front_of(run, table.by_name[b"SET"]),
+        run if _compiled is None else _compiled.in_front_of(run),
         run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
         shown_as=lambda args: [args[COMMAND_AT:]],

@@ -30,45 +30,50 @@ cdef enum:
 cdef Py_ssize_t OWNER_BYTES = request_ids.OWNER_BYTES, DIGEST_BYTES = request_ids.DIGEST_BYTES
 cdef Py_ssize_t REQUEST_BYTES = request_ids.REQUEST_BYTES
 cdef bytes OWNER_MARK = request_ids.OWNER_MARK, ENCODED_OK = request_ids.encode_kept_reply(OK)
-cdef object Answer = request_ids.Answer
+cdef object Answer = request_ids.Answer, RequestIdTable = request_ids.RequestIdTable
 cdef object _new_tuple = getattr(tuple, "__new__")
 cdef object _new_hash = blake2b(digest_size=DIGEST_BYTES).copy
 
 
-def in_front_of(general, set_spec):
+def in_front_of(general):
     """Return a function for REDAN.ONCE that leaves to ``general`` whatever it does not handle."""
 
     def run(context, args):
-        if len(args) == 5 and args[2] == b"SET" and _set_once(context, args, set_spec):
-            return OK
-        return general(context, args)
+        reply = _set_once(context, args) if len(args) == 5 and args[2] == b"SET" else None
+        return general(context, args) if reply is None else reply
 
     return run
 
 
-cdef bint _set_once(object context, object args, object set_spec) except -1:
-    """Run the SET and remember its reply; False, with nothing changed, if it is left to Python."""
+cdef object _set_once(object context, object args):
+    """Run the SET and remember and return its reply; None, with nothing changed, if it is left to Python."""
     request_id, key, value = args[1], args[3], args[4]
     if not (PyBytes_CheckExact(request_id) and PyBytes_CheckExact(key) and PyBytes_CheckExact(value)):
-        return False
+        return None
     shards = context.tables._tables[ShardTable]
     if len(key) + len(value) > BYTES_MAX or shards.plan is not None or shards.owned is not None:
-        return False
+        return None
     table = context.request_ids
+    if type(table) is not RequestIdTable:
+        # A draft's table holds only the ids that the draft has added.
+        return None
     cdef dict owners = table._owners
     cdef bytes owner = _owner_of(request_id), arguments = _digest_of(context.db.index, key, value)
     if request_id in table._answers:
-        return False
+        return None
     # Another id can match only while the table has ids from the other side of an upgrade.
     cdef bint is_mixed = b"" in owners if owner else len(owners) > (b"" in owners)
     if (is_mixed or _owner_of(request_id[len(owner) :])) and table.find(request_id, arguments) is not None:
-        return False
-    set_spec.run(context, args[2:])
+        return None
+    reply = context.call(args[2:])
+    if reply is not OK:
+        table.remember(request_id, arguments, reply, NO_SLOT)
+        return reply
     answer = _new_tuple(Answer, (request_id, arguments, ENCODED_OK, NO_SLOT, table._stamp_ms()))
     # It cannot be part of a cycle, and the collector would otherwise visit a whole table of them.
     PyObject_GC_UnTrack(<void*>answer)
     _load(table, <tuple>answer, owner)
-    return True
+    return reply
 
 
 cdef int _load(object table, tuple answer, bytes owner) except -1:
