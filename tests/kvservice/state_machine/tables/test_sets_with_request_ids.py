@@ -98,17 +98,22 @@ def test_a_batch_is_admitted_and_counted_as_its_commands_are(last, is_trusted, s
     assert together == outcome_of(["a SET k v", last], is_trusted, settings)
 
 
-@needs_compiled
-def test_a_set_takes_few_steps_on_the_leader_and_on_a_follower(monkeypatch):
-    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
+def steps_on_leader_and_follower(name):
     bench, follower = Bench(), Machine(TABLE, 1, Random)
     peer = bench.peer()
     peer.is_trusted = True
-    lines = [f"{GROWING.decode()} {number} SET k v" for number in range(200)]
+    lines = [f"{GROWING.decode()} {number} {name} k v" for number in range(200)]
     on_leader = steps_of(lambda: bench.run(peer, *lines))
     follower.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     follower.begin_entry(1, 1, START_MS, b"")
     on_follower = steps_of(lambda: follower.replay(bench.payloads()[-1]))
     assert len(follower.request_ids) == 8
-    assert on_leader < 100 * len(lines)
-    assert on_follower < 60 * len(lines)
+    return on_leader, on_follower
+
+
+@needs_compiled
+def test_a_set_takes_less_than_a_third_of_the_steps_of_the_general_path(monkeypatch):
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
+    # Only the name in upper case, which the APIs send, takes the fast paths.
+    for fast, general in zip(steps_on_leader_and_follower("SET"), steps_on_leader_and_follower("set"), strict=True):
+        assert 3 * fast < general
