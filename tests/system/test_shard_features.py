@@ -2,6 +2,7 @@
 
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
 import pytest
@@ -71,6 +72,33 @@ def test_every_api_gives_the_same_refusal(cluster, client, plain, line, advice):
     status, body = http(cluster, "POST", "/v1/command", {"command": words})
     assert 400 <= status < 500
     assert advice in str(body)
+
+
+def test_pipelined_scripts_of_many_clients_run_once_and_in_order_while_their_slot_moves(cluster, plain):
+    digest = plain.script_load("return {KEYS[1], redis.call('INCR', KEYS[1])}")
+    moved = threading.Event()
+
+    def count_until_moved(number):
+        keys = [f"{tag}scripted{number}".encode() for tag in ("{a}", "{scripts}", "{b}")]
+        with cluster[number % 2]["n1"].client() as connection:
+            for done in range(0, 100_000, 2):
+                is_last = moved.wait(0.01)
+                pipeline = connection.pipeline(transaction=False)
+                for key in keys * 2:
+                    pipeline.evalsha(digest, 1, key)
+                assert pipeline.execute() == [[key, done + step] for step in (1, 2) for key in keys]
+                if is_last:
+                    break
+
+    with ThreadPoolExecutor(6) as threads:
+        results = [threads.submit(count_until_moved, number) for number in range(6)]
+        try:
+            cluster[1].until(lambda: plain.exists("{scripts}scripted0"), "the first script")
+            move(cluster, "{scripts}", 1 - cluster.owner_of("{scripts}"))
+        finally:
+            moved.set()
+    for result in results:
+        result.result()
 
 
 def test_transactions_need_one_slot_and_pipelines_do_not(client, plain):
