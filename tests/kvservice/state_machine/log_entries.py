@@ -25,6 +25,7 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.versions import VersionTable
+from replication.feature_level import LEVEL_5
 from tests.kvservice.commands.strategies import EVERY_COMMAND, EVERY_STORE, stores, whole_pool_of
 
 LOGGED = {
@@ -310,6 +311,9 @@ class EntriesOfLevel4(Entries):
     def _suffix_of_wait(self):
         return self.pick([b"", b"", OFFERED])
 
+    def _owner(self):
+        return self.pick([[], [b"ann"], [b"bob"]]) if self.machine.level >= LEVEL_5 else []
+
     def _offered(self):
         return self._recent([name for name in self._waits if name.endswith(OFFERED)] or [OFFERED])
 
@@ -318,6 +322,8 @@ class EntriesOfLevel4(Entries):
         return super()._of_nodes() | {
             "redan.needs.newer.version.4": lambda: raising(4),
             "redan.needs.newer.version.5": lambda: raising(5),
+            "redan.lease.grant": lambda: [b"REDAN.LEASE.GRANT", self.pick([b"3000", b"30000"]), *self._owner()],
+            "redan.lease.borrow": lambda: [b"REDAN.LEASE.BORROW", self._lease()],
             "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if context.database_count == 2 else b"2"],
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],

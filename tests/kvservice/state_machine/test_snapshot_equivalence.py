@@ -91,6 +91,9 @@ def compared(seed):
     """Run one log; return which commands succeeded, and which tables changed while they had come from a snapshot."""
     running = Observed(Machine(TABLE, 3, Random))
     running.apply(START_MS, [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % NEWEST_LEVEL]])
+    if seed not in SHARD_SEEDS:
+        # Settings are drawn rarely, and a change counts only if a snapshot had some before it.
+        running.apply(START_MS, [words("REDAN.SETTINGS set-max-listpack-entries 127")])
     kind, count = (ShardEntries, SHARD_ENTRIES) if seed in SHARD_SEEDS else (EntriesOfLevel4, ENTRIES)
     entries, stamp_ms = kind(running.machine, seed), START_MS
     recent, lasting, used, before = deque(maxlen=FOLLOWED), [], Counter(), {}
