@@ -159,7 +159,7 @@ class Backend:
         command = NEEDS[name]
 
         async def guard(request: Any, context: CallContext) -> Message:
-            self.session(context).require_command(command)
+            self.session(context).require_command_named(command)
             return await call(request, context)
 
         return guard

@@ -24,7 +24,7 @@ from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Hold, Routing, Session
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, CommandSpec
 from redan.kv.v1 import kv_pb2
 
 RESPONSE_SHARE: Final = 0.1
@@ -95,12 +95,10 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         session.due_s = self.due_s
         return session
 
-    def _refusal(self, args: Args) -> RedanError | None:
+    def _refusal(self, args: Args, spec: CommandSpec | None = None) -> RedanError | None:
         if self.forbids is None:
             return None
-        # A name alone asks for the command, whatever its keys.
-        table = self._connections.table
-        return self.forbids(table.spec_for(args) if args[1:] else table.by_name[args[0].upper()], args)
+        return self.forbids(spec or self._connections.table.spec_for(args), args)
 
     def check(self, *args: bytes) -> None:
         """Raise NoPermission unless the user may run a command now."""
@@ -121,6 +119,10 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def require_command(self, *args: bytes) -> None:
         """Like ``require``, for the permission to run a command."""
         self.require(partial(self._refusal, args))
+
+    def require_command_named(self, name: bytes) -> None:
+        """Like ``require_command``, whatever the command's keys. The name must be that of a public command."""
+        self.require(partial(self._refusal, [name], self._connections.table.by_name[name.upper()]))
 
     def require_unrestricted(self, reason: str) -> None:
         """Like ``require``, for all permissions."""

@@ -10,6 +10,7 @@ import pytest
 from kvservice.errors import CommitTimeout, LeadershipLost
 from kvservice.http.api.commands import ARGUMENTS_MAX
 from kvservice.http.api.errors import failure_of, status_of
+from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.kvservice.http.api.calling import command, http_of, refusal
@@ -47,6 +48,14 @@ def test_every_kind_of_reply_has_its_json(http):
 @pytest.mark.parametrize("line", ["NOSUCH", "GET", "SUBSCRIBE c", "MULTI", "CLIENT REPLY OFF", "REDAN.ONCE 1 SET k v"])
 def test_what_a_request_cannot_run_is_refused(http, line):
     assert refusal(command(http, *line.split())) == (400, "ERR")
+
+
+def test_a_restricted_user_gets_the_usual_error_for_an_unknown_command_or_missing_arguments(http, resp):
+    resp.execute_command("ACL", "SETUSER", "restricted", "on", ">secret", "~app:*", "+@all")
+    incomplete = [spec.name for spec in TABLE.by_name.values() if abs(spec.arity) > 1]
+    for name in ("", "NOSUCH", "REDAN.ONCE", *incomplete):
+        answer = command(http, name, auth=("restricted", "secret"))
+        assert (answer.status_code, answer.json()) == (400, command(http, name).json()), name
 
 
 def test_arguments_are_bounded_for_the_whole_request(http):
