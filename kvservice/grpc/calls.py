@@ -16,9 +16,9 @@ Leaves to the caller: health, reflection, and calls whose headers have no valid 
 
 from __future__ import annotations
 
-from asyncio import CancelledError, sleep
+from asyncio import CancelledError, InvalidStateError, create_task, shield, sleep
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import AbstractContextManager, aclosing, contextmanager
+from contextlib import AbstractContextManager, aclosing, contextmanager, suppress
 from time import perf_counter_ns
 from typing import Any, Protocol, TypeAlias, TypeVar
 
@@ -31,6 +31,7 @@ from grpc_status import rpc_status  # type: ignore[import-untyped]
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
 from kvservice.grpc.convert import ReplyTooLarge
+from kvservice.grpc.front_context import FrontContext
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
@@ -193,6 +194,25 @@ async def delay_refusal(context: CallContext, error: RedanError) -> None:
         await sleep(error.delay_seconds if seconds_left is None else min(error.delay_seconds, seconds_left / 2))
 
 
+async def send_headers(context: CallContext) -> None:
+    """Send the response headers. A call that the node may cancel must do so before its first ``write``.
+
+    grpc.aio records that it has sent the headers only once that operation is complete. If it is cancelled, the status
+    includes them again and is refused, so that the call never ends.
+    """
+    if isinstance(context, FrontContext):
+        await context.send_initial_metadata(())
+        return
+    sending = create_task(context.send_initial_metadata(()))
+    try:
+        await shield(sending)
+    except CancelledError:
+        # Headers are not subject to flow control. An error means that the call is over already.
+        with suppress(grpc.aio.BaseError, InvalidStateError):
+            await sending
+        raise
+
+
 async def end_with(context: CallContext, error: RedanError) -> None:
     """End a call with an error; does not return."""
     await delay_refusal(context, error)
@@ -282,7 +302,11 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                 with gate.open_call(context, user) as session:
                     session.only_reads = True
                     async with aclosing(call(decode(raw), context)) as responses:
+                        is_first = True
                         async for response in responses:
+                            if is_first:
+                                is_first = False
+                                await send_headers(context)
                             await gate.unsent.write(context, response.SerializeToString())
                 return
             except Exception as exception:

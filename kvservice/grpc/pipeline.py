@@ -26,7 +26,7 @@ from google.protobuf.message import DecodeError
 
 from kvservice.errors import RedanError, RequestError
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext, Gate, NotAMessage
+from kvservice.grpc.calls import CallContext, Gate, NotAMessage, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.convert import encode_values
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded
@@ -74,8 +74,7 @@ class Pipeline:
 
     async def serve(self) -> None:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
-        # Send the headers now: grpc.aio refuses a status while they are queued with a first message that is unread.
-        await self._context.send_initial_metadata(())
+        await send_headers(self._context)
         sessions = self._backend.replica.this_node.sessions
         session = self._backend.session(self._context)
         session.is_pipeline = True

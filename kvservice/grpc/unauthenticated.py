@@ -30,7 +30,7 @@ from google.protobuf.message import DecodeError
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_in, address_of, authorization_of, await_new_password, user_of
-from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, delay_refusal, end_with
+from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, delay_refusal, end_with, send_headers
 from kvservice.grpc.front_context import UNAUTHENTICATED_MESSAGE_BYTES_MAX, FrontContext
 from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
 
@@ -192,9 +192,12 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                     self._enter(call, self.watches)
                 result = _function_of(handler)(request, context)
                 if not handler.response_streaming:
-                    await context.write(handler.response_serializer(await result))
+                    response = await result
+                    await send_headers(context)
+                    await context.write(handler.response_serializer(response))
                     return
                 async with aclosing(result) as responses:
+                    await send_headers(context)
                     async for response in responses:
                         await context.write(handler.response_serializer(response))
         except RedanError as error:
