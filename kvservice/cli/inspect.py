@@ -1,7 +1,7 @@
 r"""Formats log entries for `redan log` and `redan backups log`.
 
 Guarantees: commands are printed one per line, quoted as redis-cli would quote them. In text output, a long argument is
-    truncated and followed by its length. Password hashes are redacted.
+    truncated and followed by its length. Password hashes are redacted. Request ids are shown as they were sent.
 Leaves to the caller: reading the log, exit codes, and handling damage.
 Format: `--json` prints one object per line, with index, term, kind, stamp_ms, db and command. If an argument is not
     UTF-8, each invalid byte is written as \xNN, backslashes are doubled, and the object has "escaped": true.
@@ -13,9 +13,11 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from kvservice.commands.internal.request_ids import ONCE
 from kvservice.commands.internal.users import USER, USERS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
+from kvservice.state_machine.tables.request_ids import as_sent
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 # A command with thousands of arguments (MSET) would fill the screen, so the rest are only counted.
@@ -40,6 +42,8 @@ def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
     for arguments in decode_commands(payload):
         if len(arguments) == 2 and arguments[0].upper() == b"SELECT":
             db = int(arguments[1])
+        elif len(arguments) > 1 and arguments[0].startswith(ONCE):
+            yield LoggedCommand(db, [arguments[0], as_sent(arguments[1]), *arguments[2:]])
         else:
             yield LoggedCommand(db, _without_passwords(arguments))
 
