@@ -282,6 +282,12 @@ class CutOff(NoLeader):
     default_text = "The cluster has no leader, or this node is cut off from it; connect to another node"
 
 
+class WritesStalled(NoLeader):
+    """The leader has committed nothing for some seconds. Clients handle that like an election."""
+
+    default_text = "No majority of the nodes can store writes; `redan ctl status` shows why"
+
+
 class ShardUnreachable(NotAppliedError):
     """The shard that is needed cannot be reached, or does not know yet which slots it owns."""
 

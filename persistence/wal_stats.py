@@ -24,6 +24,8 @@ class WalStats:
         self.sync_seconds = 0.0
         self.sync_buckets = [0] * (DURATION_BUCKETS + 1)
         self._unseen_seconds: deque[float] = deque(maxlen=UNSEEN_SYNCS_MAX)
+        self.steps = 0
+        """Waits for the disk that have ended without completing an append. They tell a slow disk from a hung one."""
         self.segments = 0
         self.bytes_on_disk = 0
         self.base_bytes = 0

@@ -38,6 +38,7 @@ from replication.changes import ChangeDone, Changes, PendingChange
 from replication.core.membership import Change, Configuration, decode
 from replication.core.messages import (
     AppendEntries,
+    AppendReply,
     Entry,
     EntryKind,
     Fetch,
@@ -67,8 +68,10 @@ LARGE_BYTES: Final = 16 << 10
 """With a larger backlog, a follower acknowledges before it applies, because the leader's clients wait for that."""
 LATE_TICKS_MAX: Final = 2
 """After this many ticks the follower applies anyway, even if its disk has not finished."""
-UNAPPLIED_BYTES_MAX: Final = 256 << 20
-"""A follower drops appends while its backlog is larger, so that loading a snapshot does not fill its memory."""
+HUNG_MS: Final = 5000
+"""A disk that finishes nothing for this long counts as hung. Clients time out by then."""
+RECENT_MS: Final = 3000
+"""For how long the duration of the last write describes the disk."""
 KEPT_BYTES: Final = 64 << 20
 """Log kept beyond the snapshots for a peer, up or down, that lags by no more. Its restart then needs no snapshot."""
 
@@ -94,6 +97,10 @@ class Node:
     """A snapshot that arrived while the state machine was busy with another one, or with a long entry."""
     _announced: tuple[int, int] | None = None
     """The term and index of an entry that the leader has reported as committed, and that has not arrived yet."""
+    is_stalled = False
+    """Whether this leader's entries do not commit, so that new writes are to be refused. The next commit ends it."""
+    count_disk_steps: Callable[[], int] = int
+    """Returns a number that grows while the log makes progress within a write, as when it begins a new segment."""
 
     def __init__(
         self,
@@ -156,7 +163,12 @@ class Node:
         self._outbox = Outbox(self.transport, crash_point)
         self._unpersisted: deque[tuple[int, int, int, int, list[tuple[str, Message]]]] = deque()
         """(token, term, last index, last term, promises) of each write that the log has not yet reported durable."""
-        self._token = 0
+        self._token = self._hard_state_token = 0
+        self._disk_tick = self._disk_steps = 0
+        """When the log last finished something or got work while idle, and ``count_disk_steps`` at the last look."""
+        self._last_sync_ticks: int | None = None
+        self._commit_tick = self._committed_seen = 0
+        """When the commit index last advanced or the oldest uncommitted entry came, and its value then."""
         self._leadership: tuple[str | None, bool, int] = (None, False, raft.term)
         """The leadership last reported to the state machine: leader, whether it is this node, term."""
         self._is_advancing = False
@@ -253,7 +265,7 @@ class Node:
     def has_recent_leader(self) -> bool:
         """Whether the leader was heard within the minimum election timeout. Always true on the leader."""
         raft = self.raft
-        return raft.leader is not None and raft.election_elapsed < raft.settings.election_ticks_min
+        return raft.leader is not None and (self.is_leader or raft.election_elapsed < raft.election_ticks)
 
     @property
     def term(self) -> int:
@@ -340,6 +352,56 @@ class Node:
         """The number of local proposals whose outcome is still open."""
         return len(self._proposals)
 
+    @property
+    def promises_pending(self) -> int:
+        """The number of votes and acknowledgements that wait for the disk."""
+        return sum([len(write[-1]) for write in self._unpersisted])
+
+    # These times are counted in ticks, which leave out the time in which this process stood still.
+
+    @property
+    def sync_age_ms(self) -> int:
+        """For how long the log has had work without finishing any. Accurate to the interval between two looks."""
+        steps, self._disk_steps = self._disk_steps, self.count_disk_steps()
+        if not self._unpersisted:
+            return 0
+        if steps != self._disk_steps:
+            self._disk_tick = self._ticks
+        return (self._ticks - self._disk_tick) * TICK_MS
+
+    @property
+    def is_disk_hung(self) -> bool:
+        """Whether the log has finished nothing for HUNG_MS."""
+        return self.sync_age_ms >= HUNG_MS
+
+    @property
+    def recent_sync_ms(self) -> int | None:
+        """How long the last write took, or the running one if that is longer; None if there was none lately."""
+        is_idle = not self._unpersisted and (self._ticks - self._disk_tick) * TICK_MS > RECENT_MS
+        if is_idle or self._last_sync_ticks is None:
+            return None
+        return max(self._last_sync_ticks * TICK_MS, self.sync_age_ms)
+
+    @property
+    def commit_age_ms(self) -> int:
+        """For how long there have been uncommitted entries without a commit or a new leader."""
+        return 0 if self._log.committed == self._log.last_index else (self._ticks - self._commit_tick) * TICK_MS
+
+    @property
+    def progress_age_ms(self) -> int:
+        """Like ``commit_age_ms``, on a leader, but bytes that arrive at a voter count as progress too."""
+        raft = self.raft
+        if raft.piece_tick is None:
+            return self.commit_age_ms
+        return min(self.commit_age_ms, (raft.ticks - raft.piece_tick) * TICK_MS)
+
+    @property
+    def unsynced_bytes(self) -> int:
+        """The extra memory of entries that the others have committed without this node's disk. Hot path."""
+        log = self._log
+        # Applied entries stay in memory until they are durable.
+        return max(0, log.applied_bytes - log.retain_bytes) if log.durable < log.applied else 0
+
     # -- proposals and reads -------------------------------------------------------------------------------------------
 
     def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0, *, waits: bool = False) -> int:
@@ -370,6 +432,12 @@ class Node:
     def flush(self) -> None:
         """Start to write and send an entry that still waits, because the next proposal was refused."""
         self._advance()
+
+    def stall(self) -> None:
+        """Set ``is_stalled``, and let the pending proposals time out, as they do when the leadership is lost."""
+        self._catch_up()
+        self.is_stalled = True
+        self._proposals.displace(self._ticks + self._outcome_ticks)
 
     def read(self, batch: object) -> None:
         """Run reads linearizably: once leadership is confirmed, and the commit index of this moment is applied.
@@ -458,7 +526,9 @@ class Node:
         self._incarnations[sender] = incarnation
         raft = self.raft
         raft.stamp_ms = self.log_time.last_ms if raft.role is LEADER else self.log_time.now_ms()
-        is_full = self._log.unapplied_bytes > UNAPPLIED_BYTES_MAX
+        log = self._log
+        # Uncommitted entries alone are no reason to drop appends: they may commit only together with a later one.
+        is_full = log.unapplied_bytes > raft.settings.uncommitted_bytes_max and log.applied < log.committed
         for message in messages:
             if (is_full and type(message) is AppendEntries and message.entries) or type(message) is InstallSnapshot:
                 # The leader resends dropped entries. A snapshot counts only with its file (``snapshot_received``).
@@ -509,6 +579,9 @@ class Node:
         raft = self.raft
         unpersisted = self._unpersisted
         term = last_index = last_term = -1
+        if unpersisted:
+            self._last_sync_ticks, self._disk_tick = self._ticks - self._disk_tick, self._ticks
+        raft.is_saving_hard_state = token < self._hard_state_token
         while unpersisted and unpersisted[0][0] <= token:
             _, term, last_index, last_term, promises = unpersisted.popleft()
             if promises:
@@ -543,6 +616,8 @@ class Node:
         try:
             while not self.is_stopped:
                 self._is_advance_due = False
+                if self._log.committed != self._committed_seen:
+                    self._committed_seen, self._commit_tick, self.is_stalled = self._log.committed, self._ticks, False
                 ready = raft.ready()
                 if ready is not None:
                     self._perform(ready)
@@ -579,9 +654,15 @@ class Node:
             raft = self.raft
             self._token += 1
             log = self._log
+            if not self._unpersisted:
+                self._disk_tick = self._ticks
+            if hard_state is not None:
+                self._hard_state_token, raft.is_saving_hard_state = self._token, True
             self._unpersisted.append((self._token, raft.term, log.last_index, log.last_term, messages_after))
             if entries:
                 self.log_time.seen(entries[-1].stamp_ms)
+                if entries[0].index == log.committed + 1:
+                    self._commit_tick = self._ticks
             # A sole voter commits everything that is durable, so it need not store a commit index.
             commit_index = 0 if raft.is_sole_voter else self._log.committed
             try:
@@ -621,6 +702,9 @@ class Node:
         """Send promises that need no new write, but only after all writes in flight are durable."""
         if self._unpersisted:
             token, term, last_index, last_term, earlier = self._unpersisted[-1]
+            # A later acknowledgement covers an earlier one. With a hung disk, each heartbeat would add another.
+            if earlier and type(earlier[-1][1]) is type(promises[-1][1]) is AppendReply:
+                earlier = earlier[:-1]
             self._unpersisted[-1] = token, term, last_index, last_term, earlier + promises
         else:
             self._outbox.promise(promises, self.raft.term)
@@ -643,6 +727,7 @@ class Node:
         _, was_leader, term = self._leadership
         is_leader = raft.role is LEADER
         self._leadership = raft.leader, is_leader, raft.term
+        self._commit_tick, self.is_stalled = self._ticks, False
         if was_leader and self._current and not (is_leader and raft.term == term):
             self._proposals.displace(self._ticks + self._outcome_ticks)
         self._let_reads_at_once()

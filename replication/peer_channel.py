@@ -40,15 +40,17 @@ class PeerOptions(NamedTuple):
     """Bounds of the traffic between nodes. Sizes in bytes, times in seconds."""
 
     message_bytes_max: int = 1024 * MEBIBYTE
-    """Longest gRPC message: an entry travels whole, and may hold the largest value that can be configured."""
+    """Longest gRPC message: an entry may hold the largest value that can be configured."""
     read_ahead_bytes: int = 16 * MEBIBYTE
     """Sent before the receiver has read: 800 MB/s where a round trip takes 20 ms."""
     queue_messages_max: int = 4096
     """Messages queued per peer. The core's own window is smaller, so only a flood of heartbeats reaches this."""
     queue_bytes_max: int = 64 * MEBIBYTE
-    """Bytes queued per peer. A single larger message is accepted into an empty queue."""
+    """Bytes queued per peer. The last append may exceed this."""
     request_bytes_max: int = 4 * MEBIBYTE
-    """The size limit of a batch of messages: a heartbeat queued behind one waits 4 ms at 1 GB/s."""
+    """The size limit of a request with several appends."""
+    piece_bytes: int = 128 * 1024
+    """A longer request is sent in pieces of this size. One takes 50 ms at 20 Mbit/s."""
     snapshot_bytes_per_second: int = 100 * MEBIBYTE
     """The limit for all outgoing snapshots together; 0 = none. Half a disk's bandwidth, so that the log keeps up."""
     retry_seconds_min: float = 0.02

@@ -48,6 +48,8 @@ class Introduction(NamedTuple):
     cluster_tls_address: str = ""
     databases: int = 0
     """The peer's ``databases``; 0 from a version below feature level 4."""
+    takes_pieces: bool = False
+    """Whether the peer takes long requests in pieces (replication/send_queue)."""
 
 
 class NodeIdentity:
@@ -118,6 +120,7 @@ class NodeIdentity:
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
+            takes_pieces=True,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -159,6 +162,7 @@ class NodeIdentity:
             greeting.cluster_address,
             greeting.cluster_tls_address,
             greeting.databases,
+            greeting.takes_pieces,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

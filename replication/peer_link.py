@@ -3,8 +3,8 @@
 States: dialing → open → waiting (20 ms, doubled up to 1 s, jittered) → dialing; closed from any of them.
 
 Guarantees: `send` never blocks, and on the compiled transport it writes to the socket at once. Messages that are sent
-while a request is being written travel together in the next. The queue is bounded in messages and bytes; what does not
-fit is dropped and counted. If the configured address fails, it is tried in turn with the address that the peer
+while a request is being written travel together in the next. The queue is bounded (replication/send_queue).
+If the configured address fails, it is tried in turn with the address that the peer
 advertises (``advertised``). Each broken or refused stream is reported once, in the next event-loop turn. While the
 stream is closed the last few messages are kept, so that a vote request sent during the connect is not lost.
 Leaves to the caller: resending lost messages (the Raft core does), and running `run` in a task.
@@ -16,7 +16,6 @@ takes 2 to 5 ms.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import random
@@ -32,7 +31,8 @@ from replication.peer_channel import Dialer, PeerOptions, is_timeout, longer_gre
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
 from replication.peer_pump import Pump, pump_of
 from replication.peer_secret import Proof
-from replication.wire import StateDigest, encode_request, size_bytes
+from replication.send_queue import SendQueue
+from replication.wire import StateDigest
 
 EXCHANGE: Final = "/redan.raft.v1.RaftService/Exchange"
 HELD_MESSAGES_MAX: Final = 16
@@ -103,83 +103,50 @@ class PeerLink:
         self._on_lost = on_lost
         self._on_failed = on_failed
         self._on_greeted = on_greeted
-        self._queue: deque[tuple[Message, int]] = deque()
-        """Messages with their sizes, oldest first."""
-        self._queued_bytes = 0
-        self._digest: StateDigest | None = None
+        self._queue = SendQueue(dialer.options)
         self._pump: Pump | None = None
         """Of the open stream."""
         self._receiver: tuple[int, asyncio.Timeout] | None = None
         """The incarnation of the process that the open stream leads to, and the means to end that stream."""
         self._redial = asyncio.Event()
         self._is_draining = False
-        self._messages_sent = self._bytes_sent = self._requests_sent = 0
-        self._dropped = self._connects = self._losses = 0
+        self._bytes_sent = self._requests_sent = 0
+        self._connects = self._losses = 0
 
     @property
     def counts(self) -> LinkCounts:
         """What it has done so far."""
+        queue = self._queue
         return LinkCounts(
-            self._messages_sent, self._bytes_sent, self._requests_sent, self._dropped, self._connects, self._losses
+            queue.messages_sent, self._bytes_sent, self._requests_sent, queue.dropped, self._connects, self._losses
         )
 
     @property
     def queued_bytes(self) -> int:
         """Bytes that wait to be sent."""
-        return self._queued_bytes
+        return self._queue.size_bytes
 
     # -- in the hot path -----------------------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[Message]) -> None:
         """Queue messages; those that do not fit are dropped."""
-        options, queue = self._options, self._queue
-        for message in messages:
-            size = size_bytes(message)
-            if queue and (
-                len(queue) >= options.queue_messages_max or self._queued_bytes + size > options.queue_bytes_max
-            ):
-                self._dropped += 1
-                continue
-            queue.append((message, size))
-            self._queued_bytes += size
+        self._queue.add(messages)
         if self._pump is not None:
             self._pump.flush()
         else:
-            self._keep_newest()
+            self._queue.keep_newest(HELD_MESSAGES_MAX, HELD_BYTES_MAX)
 
     def send_digest(self, digest: StateDigest) -> None:
         """Send a digest with the next request, replacing any digest that is still queued."""
-        self._digest = digest
+        self._queue.add_digest(digest)
         if self._pump is not None:
             self._pump.flush()
 
-    def _keep_newest(self) -> None:
-        queue = self._queue
-        while len(queue) > HELD_MESSAGES_MAX or (len(queue) > 1 and self._queued_bytes > HELD_BYTES_MAX):
-            self._queued_bytes -= queue.popleft()[1]
-            self._dropped += 1
-
     def _next_request(self) -> bytes | None:
-        """Dequeue and encode as much as fits into one request; return None if nothing is queued."""
-        queue, digest = self._queue, self._digest
-        if not queue and digest is None:
-            return None
-        self._digest = None
-        if self._queued_bytes <= self._options.request_bytes_max:
-            messages = [message for message, _ in queue]
-            queue.clear()
-            self._queued_bytes = 0
-        else:
-            messages, room = [], self._options.request_bytes_max
-            while queue and (not messages or queue[0][1] <= room):
-                message, size = queue.popleft()
-                messages.append(message)
-                room -= size
-                self._queued_bytes -= size
-        self._messages_sent += len(messages)
-        request = encode_request(messages, digest)
-        self._bytes_sent += len(request)
-        self._requests_sent += 1
+        request = self._queue.next_request()
+        if request is not None:
+            self._bytes_sent += len(request)
+            self._requests_sent += 1
         return request
 
     # -- connecting ----------------------------------------------------------------------------------------------------
@@ -263,6 +230,7 @@ class PeerLink:
 
     async def _carry(self, channel: grpc.aio.Channel, call: RawStream, introduction: Introduction) -> bool:
         """Send on a greeted stream until it ends, whichever side ends it. Return whether `peer_is_up` did."""
+        self._queue.sends_pieces = introduction.takes_pieces
         # Nothing comes back on this stream after the greeting.
         pump = self._pump = pump_of(call, lambda _response: None, self._next_request)
         self.channel, self.is_open, self.problem = channel, True, ""
@@ -282,9 +250,7 @@ class PeerLink:
     def _lost(self) -> None:
         self._losses += 1
         # The queued messages are useless now: the core restarts replication with a probe.
-        self._dropped += len(self._queue)
-        self._queue.clear()
-        self._queued_bytes = 0
+        self._queue.keep_newest(0, 0)
         self._on_lost(self, True)
 
 

@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from time import monotonic
 from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
 import grpc
@@ -38,9 +39,10 @@ from replication.peer_secret import (
     named_by,
     printable_name,
 )
+from replication.send_queue import RequestReader
 from replication.snapshot_receiver import SnapshotReceiver, TransferRefused
 from replication.unauthenticated import Unauthenticated, host_of
-from replication.wire import StateDigest, WireError, decode_request
+from replication.wire import StateDigest, WireError
 
 SERVICE: Final = "redan.raft.v1.RaftService"
 GREETING_SECONDS: Final = 10.0
@@ -226,7 +228,9 @@ class PeerServicer:
             self._on_greeted(introduction)
             greeting = raft_pb2.ExchangeResponse(greeting=self._identity.greeting(sender))
             await context.write(greeting.SerializeToString())
-            await pump_of(context, partial(self._receive, attached, sender, incarnation)).run()
+            await pump_of(
+                context, partial(self._receive, attached, sender, incarnation, RequestReader(monotonic))
+            ).run()
         except WireError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"{sender} sent no message: {error}")
         except asyncio.CancelledError:
@@ -241,10 +245,10 @@ class PeerServicer:
                     self._guarded(attached.listener.peer_lost, sender)
                     self._on_stream_ended(sender)
 
-    def _receive(self, attached: Attached, sender: str, incarnation: int, raw: bytes) -> None:
+    def _receive(self, attached: Attached, sender: str, incarnation: int, reader: RequestReader, raw: bytes) -> None:
         """Deliver one request of an Exchange stream. Raise WireError. Hot path."""
         self.bytes_received += len(raw)
-        messages, digest = decode_request(raw)
+        messages, digest = reader.read(raw)
         if messages:
             self.messages_received += len(messages)
             self._guarded(attached.listener.receive, sender, incarnation, messages)

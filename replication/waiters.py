@@ -3,7 +3,7 @@
 The outcome of a batch that was proposed as the entry (index, term)::
 
     CURRENT ── this entry is applied here ──────────────────────────► comes back with ``apply``
-       │ leadership is lost
+       │ leadership is lost, or the leader stalls
        ▼
     DISPLACED ─ this entry is applied here ─────────────────────────► comes back with ``apply``
               ─ another entry at its index, or one of a later term

@@ -32,6 +32,7 @@ from replication.core.messages import (
     Heartbeat,
     HeartbeatReply,
     Message,
+    PieceReply,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -39,6 +40,7 @@ from replication.core.messages import (
 
 PAYLOADS_TAG: Final = raft_pb2.ExchangeRequest.PAYLOADS_FIELD_NUMBER << 3 | 2
 """Tag of the field ``payloads``: its number and "length-delimited". One byte, because the number is below 16."""
+PIECE_START: Final = bytes((raft_pb2.ExchangeRequest.PIECE_FIELD_NUMBER << 3 | 2,))
 NUMBER_MAX: Final = 2**63 - 1
 """Largest index, term or stamp: arithmetic on one stays within what the log's records can hold."""
 MESSAGE_BYTES: Final = 64
@@ -63,6 +65,17 @@ class StateDigest(NamedTuple):
     """The node's health report. It travels with the digest, so it needs no message of its own."""
     containment: bytes = b""
     """The node's containment status (kvservice/cluster/containment); empty from an earlier version."""
+    condition: bytes = b""
+    """The node's condition (kvservice/cluster/fitness); empty from an earlier version."""
+
+
+class Piece(NamedTuple):
+    """A part of a long request with appends of ``term``."""
+
+    term: int
+    offset: int
+    content: bytes
+    is_last: bool
 
 
 class Batch(NamedTuple):
@@ -89,6 +102,14 @@ def encode_request(messages: Sequence[Message], digest: StateDigest | None = Non
     return encoded or _encode_with_protobuf(messages, digest)
 
 
+def encode_piece(piece: Piece) -> bytes:
+    """Return the bytes of a request that carries a piece."""
+    request = raft_pb2.ExchangeRequest()
+    field = request.piece
+    field.term, field.offset, field.content, field.is_last = piece
+    return request.SerializeToString()
+
+
 def _encode_with_protobuf(messages: Sequence[Message], digest: StateDigest | None) -> bytes:
     request = raft_pb2.ExchangeRequest()
     add = request.messages.add
@@ -104,7 +125,7 @@ def _encode_with_protobuf(messages: Sequence[Message], digest: StateDigest | Non
             payloads.append([entry.payload for entry in message.entries])
     if digest is not None:
         field = request.state_digest
-        field.index, field.digest, field.report, field.containment = digest
+        field.index, field.digest, field.report, field.containment, field.condition = digest
     rest = request.SerializeToString()
     if not payloads:
         return rest
@@ -180,6 +201,10 @@ def _encode_timeout_now(_message: TimeoutNow, encoded: raft_pb2.Message) -> None
     encoded.timeout_now.SetInParent()
 
 
+def _encode_piece_reply(_message: PieceReply, encoded: raft_pb2.Message) -> None:
+    encoded.piece_reply.SetInParent()
+
+
 _ENCODERS: Final[dict[type, Callable[[Any, raft_pb2.Message], None]]] = {
     AppendEntries: _encode_append,
     AppendReply: _encode_append_reply,
@@ -188,6 +213,7 @@ _ENCODERS: Final[dict[type, Callable[[Any, raft_pb2.Message], None]]] = {
     RequestVote: _encode_request_vote,
     VoteReply: _encode_vote_reply,
     TimeoutNow: _encode_timeout_now,
+    PieceReply: _encode_piece_reply,
 }
 
 
@@ -207,6 +233,17 @@ def decode_request(content: bytes) -> Batch:
     """Decode a request. Raise WireError for anything that `encode_request` would not have produced."""
     messages = _compiled.decode(content) if _compiled is not None else None
     return Batch(messages, None) if messages else _decode_with_protobuf(content)
+
+
+def is_piece(content: bytes) -> bool:
+    """Return whether a request is for `decode_piece`."""
+    return content.startswith(PIECE_START)
+
+
+def decode_piece(content: bytes) -> Piece:
+    """Decode a request that carries a piece. Raise WireError."""
+    field = _parse(content).piece
+    return Piece(_checked("term", field.term), field.offset, field.content, field.is_last)
 
 
 def _decode_with_protobuf(content: bytes) -> Batch:
@@ -241,7 +278,9 @@ def _decode_with_protobuf(content: bytes) -> Batch:
     digest: StateDigest | None = None
     if request.HasField("state_digest"):
         field = request.state_digest
-        digest = StateDigest(_checked("index", field.index), field.digest, field.report, field.containment)
+        digest = StateDigest(
+            _checked("index", field.index), field.digest, field.report, field.containment, field.condition
+        )
     return Batch(messages, digest)
 
 
@@ -348,6 +387,10 @@ def _decode_timeout_now(term: int, _body: raft_pb2.TimeoutNow) -> TimeoutNow:
     return TimeoutNow(term)
 
 
+def _decode_piece_reply(term: int, _body: raft_pb2.PieceReply) -> PieceReply:
+    return PieceReply(term)
+
+
 _DECODERS: Final[dict[str, Callable[[int, Any], Message]]] = {
     "append_entries_reply": _decode_append_reply,
     "heartbeat": _decode_heartbeat,
@@ -355,4 +398,5 @@ _DECODERS: Final[dict[str, Callable[[int, Any], Message]]] = {
     "request_vote": _decode_request_vote,
     "request_vote_reply": _decode_vote_reply,
     "timeout_now": _decode_timeout_now,
+    "piece_reply": _decode_piece_reply,
 }

@@ -12,7 +12,7 @@ Reference: Raft thesis, chapter 4; section 4.2.1 on catching up before a promoti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvservice.cluster.addresses import can_be_dialed
@@ -30,16 +30,17 @@ from kvservice.dispatch.batch import Batch
 from kvservice.errors import CommitTimeout, LeadershipLost, NotAppliedError, Overloaded, RedanError, ShuttingDown
 from replication import errors as replication_errors
 from replication.core import membership
+from replication.core.leader import successor
 from replication.core.membership import Change, ChangeKind, Refusal
 from replication.core.messages import EntryKind
-from replication.core.progress import Progress
 from replication.core.raft import Raft
 from replication.errors import ReplicationError
 
 POLL_SECONDS: Final = 0.01
 CATCH_UP_SECONDS: Final = 30.0
 COMMIT_SECONDS: Final = 10.0
-TRANSFER_SECONDS: Final = 5.0
+TRANSFER_SECONDS: Final = 15.0
+"""Up to seven syncs of 2 s. A transfer that the leader gives up ends sooner."""
 ANSWER_SECONDS: Final = 1.0
 _PASSING: Final = (Refusal.ALREADY_JOINT, Refusal.CHANGE_UNDER_WAY, Refusal.NO_MEMBERS)
 """Temporary refusals, which the caller may retry."""
@@ -133,7 +134,7 @@ class Administration:
     async def transfer(self, to: str) -> str:
         """Transfer leadership to ``to``, or to the most up-to-date voter if it is ""; return the new leader's name."""
         node = self._leading()
-        target = to or furthest_voter(self._members, node.raft.progress)
+        target = to or successor_of(self._members, node.raft)
         if not target:
             raise ChangeRefused("no other voter is reachable")
         self._require_member(target)
@@ -269,14 +270,9 @@ class Administration:
         raise error
 
 
-def furthest_voter(members: Members, progress: Mapping[str, Progress]) -> str:
-    """Return the most up-to-date other voter that responds and is not contained; "" if there is none."""
-    candidates = [
-        (progress[name].match, progress[name].recent_active, name)
-        for name in members.configuration.voters
-        if name != members.name and name in progress and progress[name].is_active and not members.is_contained(name)
-    ]
-    return max(candidates)[-1] if candidates else ""
+def successor_of(members: Members, raft: Raft) -> str:
+    """Return the best other voter that responds and is not contained; "" if there is none."""
+    return successor(members.configuration, raft.progress, raft.unfit, members.is_contained)
 
 
 async def _until(condition: Callable[[], bool], seconds: float) -> bool:

@@ -34,6 +34,7 @@ from kvservice.errors import Loading, RedanError, ShuttingDown
 from kvservice.observability.logs import Event, Log
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable
 from persistence.errors import StorageError
+from replication.core.leader import successor
 from replication.errors import ReplicationError
 from replication.node import Node
 from replication.wire import StateDigest
@@ -285,11 +286,6 @@ class Containment:
         node = self._node
         if not self.status.is_contained or not node.is_leader or node.raft.transferee is not None:
             return
-        able = [
-            (progress.match, peer)
-            for peer, progress in node.raft.progress.items()
-            if node.configuration.is_voter(peer) and progress.is_active and not self.is_contained(peer)
-        ]
-        if able:
+        if target := successor(node.configuration, node.raft.progress, node.raft.unfit, self.is_contained):
             with suppress(ReplicationError):
-                node.transfer(max(able)[1])
+                node.transfer(target)

@@ -13,16 +13,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from math import inf
 from pathlib import Path
+from time import process_time
 from typing import Final, NamedTuple
 
 from kvservice.cluster.addresses import AddressUpdater
-from kvservice.cluster.admin import furthest_voter
+from kvservice.cluster.admin import successor_of
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.feature_level import Levels
+from kvservice.cluster.fitness import Fitness, Resources
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
@@ -36,6 +39,7 @@ from kvservice.cluster.ticks import Ticks
 from kvservice.dispatch.forwarding.streams import dial, serve_forward
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, RequestError
+from kvservice.observability import cgroups
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.shards.fencing import ShardUnconfirmed
@@ -63,6 +67,8 @@ HAND_OVER_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.005
 DIGEST_TICKS: Final = 100
 """Nodes exchange and compare state digests once a second."""
+DIGEST_SECONDS_MAX: Final = 1.2
+"""A node that is short of processor time counts few ticks, and must still report."""
 
 log = Log("cluster")
 
@@ -108,6 +114,9 @@ class RaftGroup:
         self._on_failed = on_failed
         self._ticks = Ticks(loop, self._passed, has_leases=config.read_mode == "lease")
         self._ticks_to_digest = DIGEST_TICKS
+        self._digest_due_s = inf
+        self._fitness: Fitness
+        self._cores_max = cgroups.cores_max()
         self._report = b""
         """What this node last reported of its health."""
         self.repairs: Repairs | None = None
@@ -219,6 +228,8 @@ class RaftGroup:
         )
         if isinstance(node, LeasedNode):
             node.lease_clock_ms = boot_clock_ms
+        stats = opened.wal.stats
+        node.count_disk_steps = lambda: stats.steps
         self._on_durable = node.durable
         return node
 
@@ -230,6 +241,7 @@ class RaftGroup:
         self._peers.on_useless_snapshot = self._snapshot_useless
         self._peers.attach(node, lambda stream: serve_forward(replica, stream), self._digest_received)
         self._members.is_contained = self._loader.containment.is_contained
+        self._fitness = Fitness(replica, node, self._members.is_contained, boot_clock_ms)
         self._promotion = Promotion(
             node, self._loader.containment, self._level_announced_by, is_enabled=self._config.promote_learners
         )
@@ -296,8 +308,8 @@ class RaftGroup:
             self._is_quarantined = False
             log.info(Event.QUARANTINE_ENDED, index=node.applied_index)
         self._ticks_to_digest -= ticks
-        if self._ticks_to_digest <= 0:
-            self._ticks_to_digest = DIGEST_TICKS
+        if self._ticks_to_digest <= 0 or self._loop.time() >= self._digest_due_s:
+            self._ticks_to_digest, self._digest_due_s = DIGEST_TICKS, self._loop.time() + DIGEST_SECONDS_MAX
             self._exchange_digests()
             self._address_updater.check(node)
             self._levels.check(node)
@@ -325,12 +337,14 @@ class RaftGroup:
         self._loader.containment.check()
         self.repairs.repair.check()
         self._promotion.check()
+        self._fitness.check(Resources(self._ticks.late_seconds, process_time(), self._cores_max))
         self._report = self._peers.own_report()
         self._broadcast()
 
     def _broadcast(self) -> None:
         # Send even without a checkpoint: followers receive nothing else from each other (cluster/liveness).
-        self._peers.peers.send_digest(self._loader.containment.digest()._replace(report=self._report))
+        digest = self._loader.containment.digest()
+        self._peers.peers.send_digest(digest._replace(report=self._report, condition=self._fitness.condition()))
 
     async def _ask_whether_removed(self) -> None:
         is_removed = await self._peers.is_removed(is_early=self._removal.is_early)
@@ -341,6 +355,7 @@ class RaftGroup:
         """Take a checkpoint of a peer's state."""
         if peer in self._members and self.repairs is not None:
             self._peers.liveness.digest_received(peer, digest.covered_index)
+            self._fitness.received(peer, digest.condition)
             containment = self._loader.containment
             status = containment.status
             containment.digest_received(peer, digest)
@@ -392,7 +407,7 @@ class RaftGroup:
         deadline = self._loop.time() + HAND_OVER_SECONDS
         target = ""
         while node.is_leader and not node.is_stopped and self._loop.time() < deadline:
-            target = furthest_voter(self._members, node.raft.progress)
+            target = successor_of(self._members, node.raft)
             if not target:
                 return
             if node.raft.transferee is None:

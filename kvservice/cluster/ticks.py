@@ -27,6 +27,8 @@ from replication.node import Node
 TICK_SECONDS: Final = 0.01
 LATE_SECONDS: Final = 0.1
 """One heartbeat interval. A shorter stall causes no election, so its ticks may be made up."""
+STALL_SECONDS: Final = 0.05
+"""Half of the period for which Linux suspends a container that has used up its processor time."""
 EARLY_SECONDS: Final = 0.002
 """The event loop's timers have a resolution of 1 ms, and may fire this much early."""
 LISTENING_TICKS: Final = 20
@@ -47,6 +49,8 @@ class Ticks:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, passed: Callable[[int], int], *, has_leases: bool = False
     ) -> None:
+        self.late_seconds = 0.0
+        """The total of the stalls of at least STALL_SECONDS."""
         self._loop = loop
         self._passed = passed
         self._has_leases = has_leases
@@ -145,6 +149,8 @@ class Ticks:
     def _gone_by(self, node: Node) -> int:
         now, due = self._loop.time(), self._due
         late = now - due
+        if late >= STALL_SECONDS:
+            self.late_seconds += now - max(due, self._counted_to)
         if late >= LATE_SECONDS or (late > 0 and self._has_leases):
             slept = round((due - self._counted_to) / TICK_SECONDS)
             # An event may have got here before the overdue timer, which must not count the same time again.

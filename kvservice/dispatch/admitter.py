@@ -28,7 +28,15 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import CutOff, OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
+from kvservice.errors import (
+    CutOff,
+    OutOfMemory,
+    Overloaded,
+    RedanError,
+    RequestError,
+    TransactionAborted,
+    WritesStalled,
+)
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
@@ -125,6 +133,8 @@ class Admitter:
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
+        if error is None and status.node.is_stalled and (spec.is_write or spec.is_script):
+            error = WritesStalled()
         if error is None and spec.is_write and status.is_log_behind():
             # Backpressure: writes arrive faster than the log commits them.
             error = Overloaded()
@@ -179,9 +189,11 @@ class Admitter:
         """Apply the leader's checks to a call that was admitted while another node was the leader."""
         specs, commands = [*call.specs], [*call.commands]
         for at, (spec, args) in enumerate(zip(call.specs, call.commands, strict=True)):
-            if not spec.is_write:
+            if self._status.node.is_stalled and (spec.is_write or spec.is_script):
+                specs[at], commands[at] = self._refused(spec, args, WritesStalled())
+            elif not spec.is_write:
                 continue
-            if (error := self._refusal_of_leader(call.db, spec, args)) is not None:
+            elif (error := self._refusal_of_leader(call.db, spec, args)) is not None:
                 specs[at], commands[at] = self._refused(spec, args, error)
             else:
                 specs[at], commands[at] = self.reserve(spec, args, self.growth_of(call.db, spec, args))

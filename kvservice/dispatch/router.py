@@ -62,7 +62,7 @@ APPLY_SECONDS_PER_CALL: Final = 0.0005
 APPLY_SECONDS_MAX: Final = 0.01
 """Reached at twenty calls. 30 ms gained nothing more, and cost streams with 1,000 clients on three nodes a tenth."""
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A batch is proposed before it would exceed this, because a peer must receive a whole entry between two heartbeats."""
+"""A batch is proposed before it would exceed this, because each of its clients waits for all of it."""
 RETRY_SECONDS: Final = 0.01
 """When a leader that could not propose retries. It was transferring leadership, or had too much uncommitted."""
 
@@ -478,9 +478,7 @@ class Router:
             return
         node = self.node
         if node.is_leader:
-            # The leader cannot propose just now. The forwarder keeps all calls until ``_retry``.
-            self.switch(None, False, node.term)
-            self._call_later(RETRY_SECONDS, self._retry)
+            self.admit_again()
         else:
             self.switch(error.leader if isinstance(error, NotLeading) else None, False, node.term)
         self._try_again(batch.calls)
@@ -598,6 +596,11 @@ class Router:
             if batch is not None:
                 _refuse_forwarded(batch)
                 self._try_again(batch.calls)
+
+    def admit_again(self) -> None:
+        """On a leader that cannot propose just now, let all calls wait in the forwarder, and then pass its checks."""
+        self.switch(None, False, self.node.term)
+        self._call_later(RETRY_SECONDS, self._retry)
 
     def _retry(self) -> None:
         if self.is_forwarding and self.node.is_leader:

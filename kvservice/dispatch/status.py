@@ -55,7 +55,8 @@ class ReplicaStatus:
 
     def is_log_behind(self) -> bool:
         """Return whether writes arrive faster than the log commits them, so that further ones are refused; hot."""
-        return self.node.bytes_pending > QUEUED_BYTES_MAX
+        node = self.node
+        return node.is_stalled or node.bytes_pending + node.unsynced_bytes > QUEUED_BYTES_MAX
 
 
 class Timers(NamedTuple):

@@ -30,7 +30,9 @@ class StartingNode:
     is_quarantined = False
     replay_remaining = 0
     proposals_pending = 0
-    bytes_pending = 0
+    bytes_pending = unsynced_bytes = 0
+    sync_age_ms = commit_age_ms = 0
+    is_disk_hung = is_stalled = False
     reads_at_once = False
     is_stopped = True
     is_sole_voter = False

@@ -158,6 +158,14 @@ class Event(StrEnum):
         "Damaged files were moved into `damaged/`, and the data is restored from another copy. Check the disk.",
     )
     LEADER_CHANGED = "leader_changed", "The leader or the term has changed."
+    LEADER_UNFIT = (
+        "leader_unfit",
+        "The leader asks `successor` to take over, because that node is far better; `reason` says why.",
+    )
+    WRITES_STALLED = (
+        "writes_stalled",
+        "The leader has committed nothing for `seconds`, and refuses writes until it does.",
+    )
     LEADERSHIP_HANDED_OVER = (
         "leadership_handed_over",
         "A stopping node asked another one to take over; `leader` is the leader now.",

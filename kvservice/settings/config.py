@@ -261,7 +261,8 @@ class Config(BaseModel):
     )  # fmt: skip
     election_timeout_ms: Whole = _cluster(
         400, "How long a node waits without a message from the leader before it starts an election. The actual wait "
-        "is random, between this value and 1.5 times this value. Use the same value on every node.",
+        "is random, between this value and 1.5 times this value. It grows by itself on links with long round trips. "
+        "Use the same value on every node.",
         unit="milliseconds", ge=50, le=60_000,
     )  # fmt: skip
     leader_wait_ms: Whole = _cluster(

@@ -83,6 +83,8 @@ class Conditions(NamedTuple):
     fault_seconds: int | None = None
     """The length of each phase of faults."""
     stress: Stress | None = None
+    lasting_faults: tuple[str, ...] = ()
+    """The faults of a further phase (simulation/lasting_faults). Nodes then have the default timeouts and windows."""
 
 
 ANY: Final = Conditions()

@@ -112,6 +112,9 @@ class Host(Generic[P]):
         """The error of the wall clock."""
         self.drift = 1.0 + (2 * random.random() - 1) * world.drift
         self.disk_factor = 1
+        self.sync_us = 0
+        """Added to each write of the log."""
+        self.is_disk_hung = False
         self.crash_point: tuple[str, int] | None = None
         """(name, n): kill the process the nth time it reaches that crash point."""
         self.pause_at_write_us = 0

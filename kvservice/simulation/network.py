@@ -13,6 +13,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
+from kvservice.simulation.bandwidth import LimitedLink
 from kvservice.simulation.clock import VirtualClock
 
 
@@ -69,6 +70,10 @@ class Network:
 
     def __init__(self, clock: VirtualClock, random: Random, weather: Weather) -> None:
         self.weather = weather
+        self.mbit_per_second = 0
+        """The bandwidth for Raft's messages between any two nodes; 0 for no limit."""
+        self._limited: dict[Connection, tuple[int, LimitedLink]] = {}
+        """Each with the epoch of its connection."""
         self.sent = 0
         self.lost = 0
         self.repeated = 0
@@ -134,6 +139,8 @@ class Network:
     def heal(self) -> None:
         """Restore all cut and slow links. Long-delayed messages are dropped, so that they do not hold up new ones."""
         self.heals += 1
+        self.mbit_per_second = 0
+        self._limited.clear()
         for connection in self._connections.values():
             connection.cut = False
             connection.factor = 1
@@ -155,8 +162,30 @@ class Network:
         """Send a batch of messages. Hot path."""
         self.sent += len(messages)
         connection = self._connections.get((sender, receiver)) or self.connection(sender, receiver)
+        if self.mbit_per_second and receiver in self._endpoints:
+            self._limited_link(connection, incarnation).send(messages)
+        else:
+            self._carry(connection, incarnation, messages)
+
+    @property
+    def longest_queue_bytes(self) -> int:
+        """The most that waits for any link with limited bandwidth."""
+        return max((link.queue.size_bytes for _epoch, link in self._limited.values()), default=0)
+
+    def _limited_link(self, connection: Connection, incarnation: int) -> LimitedLink:
+        epoch = connection.epoch
+
+        def on_sent(messages: list[Any]) -> None:
+            if connection.epoch == epoch:
+                self._carry(connection, incarnation, messages)
+
+        if connection not in self._limited or self._limited[connection][0] != epoch:
+            self._limited[connection] = epoch, LimitedLink(self._clock, self.mbit_per_second, on_sent)
+        return self._limited[connection][1]
+
+    def _carry(self, connection: Connection, incarnation: int, messages: list[Any]) -> None:
         clock, weather = self._clock, self.weather
-        target = self._endpoints.get(receiver)
+        target = self._endpoints.get(connection.receiver)
         if target is None or connection.cut or clock.now_us < connection.opens_us:
             self.lost += len(messages)
             return

@@ -16,8 +16,10 @@ from typing import Any, Final
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.cut_off import CutOffDetector
+from kvservice.cluster.fitness import Fitness, Resources
 from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
 from kvservice.cluster.state_loader import StateLoader
+from kvservice.cluster.ticks import LATE_SECONDS
 from kvservice.errors import RedanError
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.fronts import RESP_CLIENTS, FrontSession, SimulatedFront
@@ -49,6 +51,7 @@ from replication.leased_node import LeasedNode
 from replication.node import TICK_MS, Node
 from replication.ports import Fetched
 from replication.storage import LogEnd, Storage
+from replication.wire import StateDigest
 
 SALT: Final = b"simulate"
 HOUSEKEEPING_US: Final = 500_000
@@ -116,6 +119,8 @@ class Process:
         self._configurations: list[Configuration] = []
         self._committed_at_election = 0
         self._has_log = False
+        self._paused_us = 0
+        self._fitness: Fitness
         self.loader: StateLoader
         self.wal: Wal
         self.storage: WatchedStorage
@@ -153,6 +158,10 @@ class Process:
         self.world.network.attach(host.name, self)
         self._ticked_us = self._clock.now_us
         self.node.start()
+        if self.world.conditions.lasting_faults:
+            is_contained = self.loader.containment.is_contained
+            self._fitness = Fitness(state.replica, self.node, is_contained, host.monotonic_clock_ms)
+            self.later(1, self._check_fitness)
         await self.loader.replay()
         await state.levels.settle(self.node, self.scheduler)
         state.ready(self.loader.refusal)
@@ -261,8 +270,18 @@ class Process:
         self._cut_off.passed(due * self._real_ticks)
 
     def skip_ticks(self) -> None:
-        """After a pause, leave only one tick due, as cluster/ticks does."""
-        self._ticked_us = max(self._ticked_us, self.world.clock.now_us - self._tick_us)
+        """After a long pause, leave only one tick due, as cluster/ticks does."""
+        skipped_us = max(0, self._clock.now_us - self._tick_us - self._ticked_us)
+        self._paused_us += skipped_us
+        if skipped_us >= LATE_SECONDS * 1_000_000 or self.host.settings.read_lease:
+            self._ticked_us += skipped_us
+
+    def _check_fitness(self) -> None:
+        self.later(1, self._check_fitness)
+        self._fitness.check(Resources(late_seconds=self._paused_us / 1_000_000))
+        digest = StateDigest(0, 0, condition=self._fitness.condition())
+        for peer in self.node.raft.peers:
+            self.world.network.send(self.host.name, peer, self.incarnation, [digest])
 
     def _wake(self, due_us: int) -> None:
         """The wakeup event. `Host.enter` has already run the due ticks."""
@@ -295,10 +314,10 @@ class Process:
         if wakes_us < self._wakes_us:
             self._wakes_us = wakes_us
             self._clock.after(wakes_us - self._clock.now_us, self.host.enter, self, self._wake, wakes_us)
-        if self.storage.is_waiting and not self._is_writing:
+        if self.storage.is_waiting and not self._is_writing and not self.host.is_disk_hung:
             self._is_writing = True
             waits = self.node.is_alone and self._pace.is_quick
-            self._pace.note((disk_us := self._disk_us()) / 1_000_000)
+            self._pace.note((disk_us := self._disk_us() + self.host.sync_us) / 1_000_000)
             # A single node with a fast disk writes on the event loop, which blocks the process.
             if waits:
                 self.host.wait_for_disk(self, disk_us, lambda: self._report(self.write_queued() or 0))
@@ -413,6 +432,9 @@ class Process:
         self.host.enter(self, self._receive, sender, incarnation, messages)
 
     def _receive(self, sender: str, incarnation: int, messages: list[Any]) -> None:
+        if type(messages[0]) is StateDigest:
+            self._fitness.received(sender, messages[0].condition)
+            return
         if isinstance(self.node, LeasedNode):
             # Stands in for the connection handshake, in which a peer states its election timeout.
             self.node.promised(sender, self.world.hosts[sender].settings.election_ticks_min * TICK_MS)

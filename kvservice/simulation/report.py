@@ -16,6 +16,7 @@ from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import collecting_rarely
+from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from kvservice.simulation.world import World
@@ -88,7 +89,11 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
         nodes=len(world.founders),
         virtual_seconds=world.clock.now_us / SECOND_US,
         processor_seconds=process_time() - started,
-        faults={kind: world.counts[kind] for kind in (*FAULTS, *SHARD_FAULTS) if world.counts[kind]},
+        faults={
+            kind: world.counts[kind]
+            for kind in (*FAULTS, *SHARD_FAULTS, *SHARED_FAULTS, *NODE_FAULTS)
+            if world.counts[kind]
+        },
         acknowledged=ledger.acknowledged,
         histories=ledger.judged,
         undecided=ledger.undecided,

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kvservice.simulation.conditions import Conditions, Stress
 from kvservice.simulation.environment import first_level_of
+from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
 from kvservice.simulation.thresholds import LONG_REPLY, SMALL_VALUES, SORTED_AT_ONCE
 from kvservice.simulation.workloads import WORKLOADS
 from replication.feature_level import OLDEST_LEVEL
@@ -50,6 +51,8 @@ def conditions_of(seed: int) -> Conditions:
         drawn["stress"] = Stress(tuple(faults), random.choice((200_000, 500_000)), pause_us, seconds)
     drawn |= random.choice(({}, {}, {}, {"lease": True}, {"check_quorum": False}))
     drawn["patient"] = ("n2",) if random.random() < 0.2 else ()
+    if not {"takers", "check_quorum"} & drawn.keys() and random.random() < 0.4:
+        drawn["lasting_faults"] = (*random.sample(SHARED_FAULTS, random.randint(0, 3)), random.choice(NODE_FAULTS))
     if first_level_of(seed) == OLDEST_LEVEL:
         # That level has no collections, and the run may never leave it.
         drawn["types"] = ("string",)

@@ -6,6 +6,8 @@ The phases of a cycle:
    CORE_SECONDS.
 3. *liveness*: everything is healed. Within HEAL_SECONDS there must be one leader, every member must have applied the
    whole log, all states must be equal, and every history must have been checked.
+4. *lasting faults*, in some runs: parts become slow or hang, and the cluster must make progress meanwhile
+   (simulation/lasting_faults). Then 3 again.
 
 Guarantees: a run depends only on its seed. A bug raises an exception, and ``events`` has the trace that led to it.
 Leaves to the caller: printing (simulation/report).
@@ -27,6 +29,7 @@ from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
+from kvservice.simulation.lasting_faults import LastingFaults
 from kvservice.simulation.lifetimes import check_lifetime
 from kvservice.simulation.mixers import Mixer
 from kvservice.simulation.process import NodeHost
@@ -141,6 +144,8 @@ class World(Cluster):
                 if self.random.random() < 0.5:
                     self._core()
                 self._liveness()
+                if self.conditions.lasting_faults:
+                    self._lasting_faults()
                 garbage.after(sum(host.incarnation for host in self.hosts.values()))
 
     def _replacements(self) -> Iterator[tuple[str, object]]:
@@ -244,7 +249,7 @@ class World(Cluster):
         self.end_storm()
         for host in hosts:
             host.disk.mend()
-            host.disk_factor = 1
+            host.disk_factor, host.sync_us, host.is_disk_hung = 1, 0, False
             host.crash_point = None
             host.pause_at_write_us = 0
             host.resume()
@@ -296,6 +301,12 @@ class World(Cluster):
         settle("every call is answered", self._unanswered, self.clock, self._leading_machine)
         for client in self.clients:
             client.is_closing = False
+
+    def _lasting_faults(self) -> None:
+        if (leader := self.leader()) is not None:
+            self._set_pause(SECOND_US)
+            LastingFaults(self, leader).run(self.conditions.lasting_faults)
+            self._liveness()
 
     def _stop_clients(self) -> None:
         """Stop new operations, so that the histories can be completed and the nodes reach the same index."""

@@ -13,14 +13,20 @@ B. After a rejected pre-vote the node waits a full timeout. Either the rejecting
 longer log and will campaign without waiting for its own timer (``follower.request_vote``).
 C. A real vote gets a full timeout, because it waits for disks. So do the voters, and nodes that learn of a later term.
 D. If a vote is rejected and all but the lost leader have answered, the vote is split, and the node retries as in A.
-This happens when two followers time out in the same tick, grant each other's pre-votes, and vote for themselves.
+
+These rules let an election take as long as the disks and links need:
+
+E. While its term or vote is on its way to the disk, a node's timer stands still, and it grants no pre-vote. So no new
+term begins while the current one waits for a disk that every majority needs.
+F. A candidate that times out goes back to the pre-vote, but keeps its votes, and still wins if the missing ones arrive.
+G. Of two nodes whose pre-votes cross, one withdraws (``follower.request_vote``). Both would vote for themselves.
 
 A node may campaign if it is a voter, is not in quarantine, does not know that it was removed, and has applied every
 membership change that it knows to be committed. Otherwise it might count a majority of former members.
 
-A contained node does not campaign, with one exception. It still refuses its vote to a shorter log, so it may be the
-only node that can be elected. After CONTAINED_TIMEOUTS without a leader it therefore campaigns once. If it wins, it
-replicates its log, and its driver transfers leadership.
+A contained or unfit node does not campaign, with one exception. It still refuses its vote to a shorter log, so it may
+be the only node that can be elected. After LAST_RESORT_TIMEOUTS without a leader it therefore campaigns once. If it
+wins, it replicates its log, and its driver transfers leadership.
 Reference: Raft thesis, sections 3.4, 3.10 (transfer) and 9.6 (pre-vote).
 """
 
@@ -35,16 +41,19 @@ from replication.core.quorum import VoteResult, vote_result
 from replication.core.settings import Role
 from replication.core.state import QUICK_ELECTIONS_MAX, RaftState
 
-CONTAINED_TIMEOUTS: Final = 6
+LAST_RESORT_TIMEOUTS: Final = 6
 """In minimum election timeouts, so 2.4 s by default. Any other node that can win has won by then."""
 
 
 def tick(raft: RaftState) -> None:
     """Advance the election timer by one tick, and campaign if it expires."""
+    if raft.is_timer_paused:  # E
+        return
     raft.election_elapsed += 1
     if raft.election_elapsed < raft.election_timeout:
         return
-    if raft.is_contained:
+    is_unfit = raft.name in raft.unfit
+    if raft.is_contained or is_unfit:
         raft.leaderless_ticks += raft.election_elapsed
     # Losing a leader starts a series of short timeouts, and each further timeout uses up one of them.
     if raft.leader is not None:
@@ -52,28 +61,33 @@ def tick(raft: RaftState) -> None:
     elif raft.quick_elections:
         raft.quick_elections -= 1
     raft.leader = None
-    if may_campaign(raft):
+    if may_campaign(raft) and not raft.is_saving_hard_state and (not is_unfit or _is_last_resort(raft)):
         campaign(raft)
+    elif raft.role is Role.CANDIDATE and (raft.is_contained or is_unfit) and _is_eligible(raft):
+        raft.wait_full_timeout()  # F
     else:
         become_follower(raft, raft.term, None)
 
 
 def may_campaign(raft: RaftState) -> bool:
     """Return whether this node may ask for votes."""
+    return _is_eligible(raft) and (not raft.is_contained or _is_last_resort(raft))
+
+
+def _is_eligible(raft: RaftState) -> bool:
     return (
         raft.role is not Role.LEADER
         and raft.configuration.is_voter(raft.name)
         and not raft.is_quarantined
         and not raft.is_removed
-        and (not raft.is_contained or _is_last_resort(raft))
         and raft.snapshot is None
         and not raft.log.has_unapplied_configuration
     )
 
 
 def _is_last_resort(raft: RaftState) -> bool:
-    """Return whether this contained node seems to be the only one that can be elected."""
-    return raft.is_sole_voter or raft.leaderless_ticks >= CONTAINED_TIMEOUTS * raft.settings.election_ticks_min
+    """Return whether this node seems to be the only one that can be elected."""
+    return raft.is_sole_voter or raft.leaderless_ticks >= LAST_RESORT_TIMEOUTS * raft.election_ticks
 
 
 def campaign(raft: RaftState, is_transfer: bool = False) -> None:
@@ -90,6 +104,8 @@ def campaign(raft: RaftState, is_transfer: bool = False) -> None:
 
 def become_pre_candidate(raft: RaftState) -> None:
     """Ask the voters whether they would vote for this node in the next term."""
+    if not raft.is_pre_vote:
+        raft.earlier_votes = raft.votes  # F; a follower has none
     raft.role = Role.CANDIDATE
     raft.is_pre_vote = True
     raft.votes = {raft.name: True}
@@ -143,6 +159,12 @@ def vote_reply(raft: RaftState, sender: str, message: VoteReply) -> None:
     # A late pre-vote reply must not count as a vote, nor the reverse.
     if message.pre_vote is raft.is_pre_vote:
         raft.votes.setdefault(sender, message.granted)
+        count_votes(raft)
+    elif raft.is_pre_vote and message.granted and raft.earlier_votes:  # F
+        # This node has been a candidate ever since it asked, so its log is the one that the vote is for.
+        raft.is_pre_vote = False
+        raft.votes = {sender: True} | raft.earlier_votes
+        raft.wait_full_timeout()
         count_votes(raft)
 
 

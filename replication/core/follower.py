@@ -19,10 +19,12 @@ from __future__ import annotations
 
 from replication.core.messages import (
     AppendEntries,
+    AppendPiece,
     AppendReply,
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    PieceReply,
     RequestVote,
     VoteReply,
 )
@@ -118,6 +120,12 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
     acknowledge(raft, sender, last_index, read_round)
 
 
+def append_piece(raft: RaftState, sender: str, message: AppendPiece) -> None:
+    """Tell the leader that its bytes are arriving."""
+    follow(raft, sender)
+    raft.send(sender, PieceReply(raft.term))
+
+
 def heartbeat(raft: RaftState, sender: str, message: Heartbeat) -> None:
     """Answer a heartbeat, and advance the commit index."""
     follow(raft, sender)
@@ -189,12 +197,15 @@ def request_vote(raft: RaftState, sender: str, message: RequestVote) -> None:
     granted = is_free and is_up_to_date and not raft.is_quarantined
     if message.pre_vote:
         if granted:
-            raft.send(sender, VoteReply(message.term, True, True))
+            grant_pre_vote(raft, sender, message)
         else:
             refuse_vote(raft, sender, message)
             if not is_up_to_date and is_leader_missed(raft):
                 leader_lost(raft)
     elif granted:
+        if raft.role is Role.CANDIDATE:
+            # Winning its own pre-vote would make this node depose the leader that it is electing.
+            become_follower(raft, raft.term, None)
         raft.vote = sender
         raft.wait_full_timeout()
         raft.send_after(sender, VoteReply(raft.term, True, False))
@@ -202,9 +213,23 @@ def request_vote(raft: RaftState, sender: str, message: RequestVote) -> None:
         refuse_vote(raft, sender, message)
 
 
+def grant_pre_vote(raft: RaftState, sender: str, message: RequestVote) -> None:
+    """Grant a pre-vote, and withdraw this node's own in favour of a longer log or else of the first name."""
+    if raft.is_saving_hard_state:  # core/candidate, case E
+        return
+    raft.send(sender, VoteReply(message.term, True, True))
+    is_longer = (message.last_term, message.last_index) > (raft.log.last_term, raft.log.last_index)
+    if raft.role is Role.CANDIDATE and raft.is_pre_vote and (is_longer or sender < raft.name):  # case G
+        if raft.earlier_votes:
+            raft.is_pre_vote, raft.votes = False, raft.earlier_votes
+        else:
+            become_follower(raft, raft.term, None)
+        raft.wait_full_timeout()
+
+
 def is_leader_missed(raft: RaftState) -> bool:
     """Return whether this follower may campaign and its leader has been silent for the minimum election timeout."""
-    is_silent = raft.election_elapsed >= raft.settings.election_ticks_min
+    is_silent = raft.election_elapsed >= raft.election_ticks
     may_stand = raft.configuration.is_voter(raft.name) and not raft.is_quarantined and not raft.is_removed
     return raft.role is Role.FOLLOWER and raft.leader is not None and is_silent and may_stand
 

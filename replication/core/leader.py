@@ -3,9 +3,9 @@
 A leader starts with a no-op entry, because only entries of its own term are committed by counting replicas; earlier
 ones are committed along with them. It counts itself only for what its own disk has reported durable.
 
-It steps down when it sees a later term, when no majority has responded for ``election_ticks_min`` (CheckQuorum), or
-when it applies a configuration in which it is not a voter. In the last two cases it sends TimeoutNow to the most
-up-to-date peer. Peers that still receive its messages, as in a one-way partition, then need not wait for a timeout.
+It steps down when it sees a later term, when no majority has responded for an election timeout (CheckQuorum), or
+when it applies a configuration in which it is not a voter. In the last two cases it sends TimeoutNow to its
+``successor``. Peers that still receive its messages, as in a one-way partition, then need not wait for a timeout.
 
 A peer whose disk lost acknowledged data (``AppendReply.lost``) may also have forgotten a vote for a later leader. So
 this leader stops counting that peer and sends it no entries until a new no-op is committed without it. The candidate
@@ -17,11 +17,12 @@ Reference: Raft thesis, sections 3.5, 3.6.2, 3.10, 4.2.2, 6.2 and 6.4.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from replication.core.follower import become_follower
-from replication.core.membership import encode, leave_joint
-from replication.core.messages import AppendReply, Entry, EntryKind, HeartbeatReply, TimeoutNow
+from replication.core.membership import Configuration, encode, leave_joint
+from replication.core.messages import AppendReply, Entry, EntryKind, HeartbeatReply, PieceReply, TimeoutNow
 from replication.core.progress import Progress, ProgressState
 from replication.core.quorum import committed_index, is_granted
 from replication.core.read_index import ReadRounds
@@ -97,10 +98,11 @@ def tick(raft: RaftState) -> None:
     raft.election_elapsed += 1
     raft.heartbeat_elapsed += 1
     raft.reads.tick()
-    if raft.election_elapsed >= raft.settings.election_ticks_min:
+    if raft.election_elapsed >= raft.election_ticks:
         raft.election_elapsed = 0
         # A transfer that has not finished by now is abandoned, so that the leader accepts proposals again.
-        raft.transferee = None
+        if raft.ticks >= raft.transfer_end_tick:
+            raft.transferee = None
         if raft.settings.check_quorum and not has_active_majority(raft):
             step_down(raft)
             return
@@ -119,7 +121,7 @@ def ticks_until_due(raft: RaftState) -> int:
     if raft.reads.joined or raft.configuration.outgoing or has_more_to_send(raft):
         return 1
     until_heartbeat = settings.heartbeat_ticks - raft.heartbeat_elapsed
-    return max(1, min(until_heartbeat, settings.election_ticks_min - raft.election_elapsed))
+    return max(1, min(until_heartbeat, raft.election_ticks - raft.election_elapsed))
 
 
 def count_ticks(raft: RaftState, count: int) -> None:
@@ -217,6 +219,16 @@ def heartbeat_reply(raft: RaftState, sender: str, message: HeartbeatReply) -> No
     answered_round(raft, progress, message.read_round)
 
 
+def piece_reply(raft: RaftState, sender: str, message: PieceReply) -> None:
+    """Mark a peer that is receiving a long append as active."""
+    progress = raft.progress.get(sender)
+    if progress is not None:
+        progress.recent_active = True
+        progress.busy_ticks = 0
+        if not progress.is_learner:
+            raft.piece_tick = raft.ticks
+
+
 def answered_round(raft: RaftState, progress: Progress, read_round: int) -> None:
     """Record the ReadIndex round that a peer has answered, and confirm reads if that makes a majority."""
     if read_round <= progress.read_round or read_round > raft.reads.round:
@@ -289,11 +301,28 @@ def maybe_hand_over(raft: RaftState) -> None:
         raft.send(raft.transferee, TimeoutNow(raft.term))
 
 
+def successor(
+    configuration: Configuration,
+    progress: Mapping[str, Progress],
+    unfit: Collection[str],
+    is_excluded: Callable[[str], bool] = lambda _peer: False,
+    *,
+    may_be_silent: bool = False,
+) -> str:
+    """Return the voter that should lead next: a fit one if possible, and the most up to date. "" if there is none."""
+    peers = [
+        peer
+        for peer, known in progress.items()
+        if configuration.is_voter(peer) and (known.is_active or may_be_silent) and not is_excluded(peer)
+    ]
+    return max(
+        peers, key=lambda peer: (peer not in unfit, progress[peer].match, progress[peer].recent_active), default=""
+    )
+
+
 def step_down(raft: RaftState) -> None:
-    """Step down, and ask the most up-to-date voter to campaign, in case it still receives this node's messages."""
-    voters = [peer for peer in raft.progress if raft.configuration.is_voter(peer)]
-    successor = max(voters, key=lambda peer: raft.progress[peer].match)
-    raft.send(successor, TimeoutNow(raft.term))
+    """Step down, and ask a successor to campaign, in case it still receives this node's messages."""
+    raft.send(successor(raft.configuration, raft.progress, raft.unfit, may_be_silent=True), TimeoutNow(raft.term))
     become_follower(raft, raft.term, None)
 
 

@@ -79,6 +79,18 @@ class AppendReply(NamedTuple):
     """The sender is quarantined: what it acknowledged before may be gone."""
 
 
+class AppendPiece(NamedTuple):
+    """Leader → follower: a part of a long append has arrived. The transport keeps the bytes until all are there."""
+
+    term: int
+
+
+class PieceReply(NamedTuple):
+    """Follower → leader, sent immediately. It acknowledges no entry and confirms no read."""
+
+    term: int
+
+
 class Heartbeat(NamedTuple):
     """Leader → follower, on a timer and to confirm reads. ``commit_index`` is at most the receiver's match index."""
 
@@ -142,7 +154,16 @@ class InstallSnapshot(NamedTuple):
 
 
 Message: TypeAlias = (
-    AppendEntries | AppendReply | Heartbeat | HeartbeatReply | RequestVote | VoteReply | TimeoutNow | InstallSnapshot
+    AppendEntries
+    | AppendReply
+    | AppendPiece
+    | PieceReply
+    | Heartbeat
+    | HeartbeatReply
+    | RequestVote
+    | VoteReply
+    | TimeoutNow
+    | InstallSnapshot
 )
 
 

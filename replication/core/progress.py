@@ -33,6 +33,8 @@ class ProgressState(Enum):
 PROBE = ProgressState.PROBE
 REPLICATE = ProgressState.REPLICATE
 SNAPSHOT = ProgressState.SNAPSHOT
+REPEATED_BYTES_MAX = 4096
+"""A probe is repeated after each heartbeat. A longer one fills the window, so that it is repeated without entries."""
 
 
 class Progress:
@@ -174,6 +176,8 @@ class Progress:
         assert self.state is not SNAPSHOT
         if self.state is PROBE:
             self.is_awaited = True
+            if entries_bytes > REPEATED_BYTES_MAX:
+                self._inflight_bytes = self._inflight_bytes_max
             return
         if last_index >= self.next:
             self.next = last_index + 1

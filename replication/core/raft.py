@@ -26,7 +26,7 @@ Reference: Raft thesis, chapters 3, 4 and 6, section 10.2.1; etcd-io/raft's Read
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from replication.core import candidate, follower, leader, sending
@@ -42,6 +42,7 @@ from replication.core.membership import (
 )
 from replication.core.messages import (
     AppendEntries,
+    AppendPiece,
     AppendReply,
     Entry,
     EntryKind,
@@ -50,6 +51,7 @@ from replication.core.messages import (
     HeartbeatReply,
     InstallSnapshot,
     Message,
+    PieceReply,
     Ready,
     RequestVote,
     TimeoutNow,
@@ -68,7 +70,7 @@ __all__ = ["Raft", "Role", "Settings"]
 Handler = Callable[["Raft", str, Any], None]
 
 
-def yield_to_leader(raft: Raft, sender: str, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
+def yield_to_leader(raft: Raft, sender: str, message: Message) -> None:
     """Give up the election: this term already has a leader."""
     follower.become_follower(raft, raft.term, sender)
     raft.step(sender, message)
@@ -77,6 +79,7 @@ def yield_to_leader(raft: Raft, sender: str, message: AppendEntries | Heartbeat 
 HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
     Role.FOLLOWER: {
         AppendEntries: follower.append_entries,
+        AppendPiece: follower.append_piece,
         Heartbeat: follower.heartbeat,
         InstallSnapshot: follower.install_snapshot,
         RequestVote: follower.request_vote,
@@ -84,6 +87,7 @@ HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
     },
     Role.CANDIDATE: {
         AppendEntries: yield_to_leader,
+        AppendPiece: yield_to_leader,
         Heartbeat: yield_to_leader,
         InstallSnapshot: yield_to_leader,
         RequestVote: follower.request_vote,
@@ -92,12 +96,13 @@ HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
     Role.LEADER: {
         AppendReply: leader.append_reply,
         HeartbeatReply: leader.heartbeat_reply,
+        PieceReply: leader.piece_reply,
         RequestVote: follower.request_vote,
     },
 }
 """The handler for each role and message type in the current term. Any other message is stale and dropped."""
 
-LEADERS_MESSAGES: Final = (AppendEntries, Heartbeat, InstallSnapshot)
+LEADERS_MESSAGES: Final = (AppendEntries, AppendPiece, Heartbeat, InstallSnapshot)
 LEASE_EIGHTHS: Final = 7
 """A lease lasts this many eighths of the minimum election timeout. The rest allows for clock drift."""
 LEADER: Final = Role.LEADER
@@ -160,9 +165,23 @@ class Raft(RaftState):
 
     def count_ticks(self, count: int) -> None:
         """Have the effect of ``count`` calls of ``tick``. ``count`` must be less than ``ticks_until_due``."""
-        self.election_elapsed += count
+        if not self.is_timer_paused:
+            self.election_elapsed += count
         if self.role is LEADER:
             leader.count_ticks(self, count)
+
+    def set_delays(self, round_trip_ticks: int, sync_ticks: Mapping[str, int]) -> None:
+        """Adapt the timeouts to the links and disks. They never fall below the settings, on which leases depend."""
+        settings = self.settings
+        stretched = min(settings.election_round_trips * round_trip_ticks, settings.stretched_ticks_max)
+        ticks = max(settings.election_ticks_min, stretched)
+        if ticks != self.election_ticks:
+            self.election_ticks = ticks
+            if self.role is Role.FOLLOWER and self.leader is not None:
+                elapsed = self.election_elapsed
+                self.wait_full_timeout()
+                self.election_elapsed = elapsed
+        self.sync_ticks = sync_ticks
 
     def step(self, sender: str, message: Message) -> None:
         """Handle a peer's message. Pass InstallSnapshot only once its file is complete and durable."""
@@ -196,8 +215,8 @@ class Raft(RaftState):
 
     def _has_recent_leader(self) -> bool:
         """Return whether the leader was heard within the minimum election timeout. No votes are granted then."""
-        settings = self.settings
-        return settings.check_quorum and self.leader is not None and self.election_elapsed < settings.election_ticks_min
+        is_recent = self.role is LEADER or self.election_elapsed < self.election_ticks
+        return self.settings.check_quorum and self.leader is not None and is_recent
 
     def campaign(self) -> None:
         """Start an election, if this node may (a voter, not in quarantine, every known change of members applied)."""
@@ -276,7 +295,7 @@ class Raft(RaftState):
         return index <= self.log.committed
 
     def transfer(self, to: str) -> None:
-        """Hand leadership to the voter ``to``; given up after ``election_ticks_min``.
+        """Hand leadership to the voter ``to``; given up after an election timeout, or longer if its disk is slow.
 
         Raises NotLeading, and ValueError if ``to`` does not vote or is this node.
         """
@@ -287,6 +306,8 @@ class Raft(RaftState):
         if self.transferee == to:
             return
         self.transferee = to
+        # The last entries wait for the write that is running, and then for their own. The third is a margin.
+        self.transfer_end_tick = self.ticks + 3 * self.sync_ticks.get(to, 0)
         self.election_elapsed = 0
         progress = self.progress[to]
         progress.resume()
@@ -330,7 +351,7 @@ class Raft(RaftState):
         if self.role is LEADER:
             progress = self.progress.get(peer)
             if progress is not None and not progress.recent_active and progress.busy_ticks < settings.busy_ticks_max:
-                progress.busy_ticks += settings.election_ticks_min
+                progress.busy_ticks += self.election_ticks
                 progress.recent_active = True
         elif self.leader == peer and self.busy_ticks < settings.busy_ticks_max:
             self.busy_ticks += self.election_elapsed

@@ -33,6 +33,10 @@ class Settings(NamedTuple):
     """1.5 times the minimum, where the paper has twice (section 9.3). The narrower range is affordable because a split
     vote does not cost a second full timeout (``candidate``, case D).
     """
+    election_round_trips: int = 8
+    """On slow links the minimum is this many round trips: TCP needs several to resend a packet or to speed up."""
+    stretched_ticks_max: int = 300
+    """The limit of that longer minimum."""
     busy_ticks_max: int = 1000
     """How long a peer that is known to be busy may be silent. A command on a million elements takes up to a few
     seconds. After ten seconds the peer counts as hung.
@@ -47,7 +51,7 @@ class Settings(NamedTuple):
     one batch. A message costs both ends far more than an extra entry does. 0 sends everything at once.
     """
     uncommitted_bytes_max: int = 256 << 20
-    """The limit on proposed but unapplied bytes, so that a leader without a quorum does not run out of memory."""
+    """The limit on unapplied bytes, so that neither a leader without a quorum nor a follower runs out of memory."""
     memory_bytes_max: int = 32 << 20
     """Applied entries kept for peers that lag; what is older is read from disk."""
     pre_vote: bool = True

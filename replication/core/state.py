@@ -7,7 +7,7 @@ Reference: Raft thesis, figure 3.1, and sections 3.10, 6.4 and 9.6 for the addit
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 from replication.core.messages import (
@@ -43,7 +43,9 @@ class RaftState:
         "awaits_commits",
         "busy_ticks",
         "configuration",
+        "earlier_votes",
         "election_elapsed",
+        "election_ticks",
         "election_timeout",
         "fetches",
         "handed_out",
@@ -53,6 +55,7 @@ class RaftState:
         "is_pre_vote",
         "is_quarantined",
         "is_removed",
+        "is_saving_hard_state",
         "is_sole_voter",
         "is_tail_replaced",
         "is_transfer",
@@ -69,6 +72,7 @@ class RaftState:
         "name",
         "peers",
         "pending_configuration_index",
+        "piece_tick",
         "progress",
         "quick_elections",
         "random_below",
@@ -78,10 +82,13 @@ class RaftState:
         "settings",
         "snapshot",
         "stamp_ms",
+        "sync_ticks",
         "term",
         "term_start_index",
         "ticks",
+        "transfer_end_tick",
         "transferee",
+        "unfit",
         "vote",
         "votes",
     )
@@ -119,6 +126,12 @@ class RaftState:
 
     def _init_election(self) -> None:
         self.election_elapsed = 0
+        self.election_ticks = self.settings.election_ticks_min
+        """The minimum election timeout in effect. Slow links lengthen it (``Raft.set_delays``)."""
+        self.is_saving_hard_state = False
+        """Set by the driver while the term or the vote is on its way to the disk."""
+        self.unfit: Collection[str] = ()
+        """Set by the driver: the members, perhaps including this node, that should lead only if no other can."""
         self.busy_ticks = 0
         """Ticks since the leader's last message that were excused because the leader was busy."""
         self.election_timeout = 0
@@ -139,8 +152,10 @@ class RaftState:
         acknowledges. It sends no snapshot, and leaves elections to others (core/candidate).
         """
         self.leaderless_ticks = 0
-        """Ticks that a contained node has waited for a leader since it last heard one, or asked for votes itself."""
+        """Ticks that a contained or unfit node has waited since it last heard a leader, or asked for votes."""
         self.votes: dict[str, bool] = {}
+        self.earlier_votes: dict[str, bool] = {}
+        """During a pre-vote, the votes of this node's undecided election in the current term."""
 
     def _init_following(self) -> None:
         self.is_tail_replaced = False
@@ -166,6 +181,11 @@ class RaftState:
         """Peers that lost entries, each with the index of the no-op that must be committed without it."""
         self.reads = ReadRounds()
         self.transferee: str | None = None
+        self.transfer_end_tick = 0
+        self.sync_ticks: Mapping[str, int] = {}
+        """How long each member's disk takes for a write, if that is known."""
+        self.piece_tick: int | None = None
+        """When a voter last reported that a long append is arriving."""
         self.awaits_commits: Callable[[str], bool] | None = None
         """Returns whether a peer gets each new commit index at once, and not with the next append or tick."""
         self.term_start_index = 0
@@ -211,8 +231,8 @@ class RaftState:
         self.is_campaign_due = False
 
     def restart_election_timer(self) -> None:
-        """Restart the timer with a random timeout, which is short while ``quick_elections`` remain."""
-        if self.quick_elections:
+        """Restart the timer. Its random timeout is short while ``quick_elections`` remain and links are fast."""
+        if self.quick_elections and self.election_ticks == self.settings.election_ticks_min:
             self.election_elapsed = 0
             self.election_timeout = min(
                 RETRY_TICKS_MIN + self.random_below(RETRY_TICKS), self.settings.election_ticks_min
@@ -224,5 +244,10 @@ class RaftState:
         """Restart the timer with a full random election timeout."""
         settings = self.settings
         self.election_elapsed = 0
-        span = settings.election_ticks_max - settings.election_ticks_min + 1
-        self.election_timeout = settings.election_ticks_min + self.random_below(span)
+        longest = self.election_ticks * settings.election_ticks_max // settings.election_ticks_min
+        self.election_timeout = self.election_ticks + self.random_below(longest - self.election_ticks + 1)
+
+    @property
+    def is_timer_paused(self) -> bool:
+        """Whether this node's part in an election waits for its own disk (core/candidate, case E)."""
+        return self.is_saving_hard_state and self.leader is None

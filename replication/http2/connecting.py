@@ -72,6 +72,8 @@ async def _connect_to(place: _Place) -> socket.socket:
     try:
         made.setblocking(False)
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # By default the kernel queues megabytes, which a heartbeat cannot overtake.
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 256 * 1024)
         # Not `loop.sock_connect`: uvloop's resolves the address again in libuv's thread pool, where the request waits
         # behind other lookups, cannot be cancelled, and fails with an error if it ends after the loop was closed.
         error = made.connect_ex(address)

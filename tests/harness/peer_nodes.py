@@ -18,7 +18,7 @@ import grpc
 from persistence.disk import Disk, RealDisk
 from redan.raft.v1 import raft_pb2
 from replication.core.membership import Configuration
-from replication.core.messages import InstallSnapshot, Message
+from replication.core.messages import AppendPiece, InstallSnapshot, Message
 from replication.peer_channel import Dialer, PeerOptions
 from replication.peer_greeting import NodeIdentity
 from replication.peer_pems import PeerTls
@@ -61,6 +61,8 @@ class Listener:
     def receive(self, sender: str, incarnation: int, messages: list[Message]) -> None:
         if self.raises is not None:
             raise self.raises
+        if isinstance(messages[0], AppendPiece):
+            return
         self.batches.append(len(messages))
         self.received.extend((sender, incarnation, message) for message in messages)
 

@@ -49,7 +49,8 @@ class QueueNode:
         self.is_stopped = self.is_entry_waiting = False
         self.is_sole_voter = True
         self.now_ms = START_MS
-        self.bytes_pending = 0
+        self.bytes_pending = self.unsynced_bytes = 0
+        self.is_stalled = False
         self.reads_at_once = True
         self.applied_index = 0
         self.lag_entries = 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.core.candidate import CONTAINED_TIMEOUTS
+from replication.core.candidate import LAST_RESORT_TIMEOUTS
 from replication.core.messages import (
     AppendEntries,
     AppendReply,
@@ -32,7 +32,7 @@ def test_it_votes_and_acknowledges():
 
 def test_it_does_not_campaign_when_the_leader_asks_or_is_lost():
     raft = contained(term=1)
-    for _ in range(2 * CONTAINED_TIMEOUTS):
+    for _ in range(2 * LAST_RESORT_TIMEOUTS):
         raft.step("n2", Heartbeat(1, 0, 0))
         raft.step("n2", TimeoutNow(1))
         raft.peer_unreachable("n2")
@@ -44,7 +44,7 @@ def test_it_does_not_campaign_when_the_leader_asks_or_is_lost():
 def test_it_campaigns_when_nobody_was_elected_for_long_since_it_may_have_the_only_complete_log():
     raft = contained(terms=[1])
     for _ in range(2):
-        assert ticks_until_term_grows(raft) >= CONTAINED_TIMEOUTS * PLAIN.election_ticks_min
+        assert ticks_until_term_grows(raft) >= LAST_RESORT_TIMEOUTS * PLAIN.election_ticks_min
 
 
 def test_as_a_leader_it_sends_no_snapshot():

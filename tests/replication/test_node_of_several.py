@@ -154,15 +154,18 @@ def test_a_snapshot_that_comes_as_a_message_is_not_believed() -> None:
     assert bench.told == []
 
 
-def test_a_node_that_applies_too_slowly_takes_no_more_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replication.node, "UNAPPLIED_BYTES_MAX", 10)
+def test_a_follower_takes_no_more_entries_while_too_many_wait_to_be_applied() -> None:
     bench = follower()
+    bench.node.raft.settings = bench.node.raft.settings._replace(uncommitted_bytes_max=10)
+    assert bench.node.hold()
     bench.hear(append(entry(1, payload=b"x" * 11)))
     bench.hear(append(entry(2)), Heartbeat(1, 1, 0))
-    assert bench.node.last_index == 1
-    assert bench.node.commit_index == 1, "what else the leader says counts"
-    bench.hear(append(entry(2)))
-    assert bench.node.last_index == 2
+    assert bench.node.last_index == 2, "an uncommitted entry may need a later one to commit"
+    bench.hear(append(entry(3)), Heartbeat(1, 2, 0))
+    assert (bench.node.last_index, bench.node.commit_index) == (2, 2)
+    bench.node.restored()
+    bench.hear(append(entry(3)))
+    assert bench.node.last_index == 3
 
 
 # -- snapshots ---------------------------------------------------------------------------------------------------------

@@ -144,7 +144,7 @@ async def test_a_stalled_peer_costs_the_others_nothing_and_no_more_than_its_boun
             n1.peers.send("n3", [message])
             await until(lambda index=index: len(n3.listener.received) > index)  # type: ignore[misc]
         assert slow.counts.dropped > 100
-        assert slow.queued_bytes <= options.queue_bytes_max
+        assert slow.queued_bytes <= options.queue_bytes_max + 2 * 201_000, "the last append, and the one being sent"
         assert n1.peers.links["n3"].counts.dropped == 0
         assert n1.listener.lost == [], "silence is no loss: elections have their timers"
         proxy.flow()

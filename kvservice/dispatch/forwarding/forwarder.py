@@ -434,6 +434,12 @@ class Forwarder:
                 self._call_soon(partial(self._give_up, link))
         self._dial()
 
+    def stop_waiting_for_log(self) -> None:
+        """Let the batches that are sent time out, because this node's log does not advance. That takes a new link."""
+        if any(sent.link is self._link for sent in self.batches.writes.values()):
+            self._retire()
+            self._dial()
+
     def learnt(self, answered: list[tuple[int, PendingCall]]) -> None:
         """Answer calls whose replies came from the log, unless the leader's reply arrived during a long entry."""
         for call_id, waiting in [item for item in answered if item[0] in self.waiting]:

@@ -94,6 +94,8 @@ class SentBatches:
         self._next_id = next_id
         self._router: BatchOwner
         self.is_linked = False
+        self.is_disk_slow = False
+        """Whether this node's disk is so far behind that the leader will soon stop sending it entries."""
         self.writes: dict[int, SentWrites] = {}
         """By id, in the order of sending."""
         self.bytes_pending = 0
@@ -145,6 +147,7 @@ class SentBatches:
             and lag <= LAG_ENTRIES_MAX
             and status.node.applied_index != self._stalled_index
             and status.refusal is None
+            and not self.is_disk_slow
             and not self._machine.is_paused
             # It may have forgotten a vote, so its term proves nothing about other leaders.
             and not status.node.is_quarantined

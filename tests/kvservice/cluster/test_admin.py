@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from kvservice.cluster import admin as module
-from kvservice.cluster.admin import AdministeredNode, Administration, furthest_voter
+from kvservice.cluster.admin import AdministeredNode, Administration, successor_of
 from kvservice.cluster.errors import (
     ChangeInProgress,
     ChangeRefused,
@@ -56,7 +56,7 @@ class StandIn:
         self.refusal: Exception | None = None
         """Of the next transfer or proposal."""
         self.proposed: list[tuple[int, bytes, int]] = []
-        self.raft = SimpleNamespace(progress={name: self._progress(name) for name in ("n1", "n2", "n3", "n4")})
+        self.raft = SimpleNamespace(progress={name: self._progress(name) for name in ("n2", "n3", "n4")}, unfit=())
 
     @staticmethod
     def _progress(name: str) -> Progress:
@@ -260,14 +260,14 @@ async def test_a_change_that_is_not_committed_in_time_has_an_unknown_outcome(set
         await setting.admin.add("n5", "n5:1")
 
 
-def test_the_furthest_voter_is_one_that_was_heard_of_lately() -> None:
+def test_the_successor_is_a_voter_that_responds() -> None:
     setting = Setting()
     progress: dict[str, Any] = setting.node.raft.progress
-    assert furthest_voter(setting.members, progress) == "n2"
+    assert successor_of(setting.members, setting.node.raft) == "n2"
     progress["n2"].recent_active = False
-    assert furthest_voter(setting.members, progress) == "n3"
+    assert successor_of(setting.members, setting.node.raft) == "n3"
     progress["n3"].recent_active = False
-    assert furthest_voter(setting.members, progress) == ""
+    assert successor_of(setting.members, setting.node.raft) == ""
 
 
 def test_members_keep_what_they_were_told_and_forget_who_is_gone() -> None:

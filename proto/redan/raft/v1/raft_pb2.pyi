@@ -20,16 +20,30 @@ ENTRY_KIND_COMMANDS: EntryKind
 ENTRY_KIND_CONFIGURATION: EntryKind
 
 class ExchangeRequest(_message.Message):
-    __slots__ = ("greeting", "messages", "state_digest", "payloads")
+    __slots__ = ("greeting", "messages", "state_digest", "payloads", "piece")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     STATE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     PAYLOADS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     messages: _containers.RepeatedCompositeFieldContainer[Message]
     state_digest: StateDigest
     payloads: bytes
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., payloads: _Optional[bytes] = ...) -> None: ...
+    piece: RequestPiece
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., payloads: _Optional[bytes] = ..., piece: _Optional[_Union[RequestPiece, _Mapping]] = ...) -> None: ...
+
+class RequestPiece(_message.Message):
+    __slots__ = ("term", "offset", "content", "is_last")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    offset: int
+    content: bytes
+    is_last: bool
+    def __init__(self, term: _Optional[int] = ..., offset: _Optional[int] = ..., content: _Optional[bytes] = ..., is_last: _Optional[bool] = ...) -> None: ...
 
 class ExchangeResponse(_message.Message):
     __slots__ = ("greeting",)
@@ -38,7 +52,7 @@ class ExchangeResponse(_message.Message):
     def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ...) -> None: ...
 
 class Greeting(_message.Message):
-    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level", "resp_tls_address", "grpc_tls_address", "cluster_address", "cluster_tls_address", "databases")
+    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level", "resp_tls_address", "grpc_tls_address", "cluster_address", "cluster_tls_address", "databases", "takes_pieces")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_FIELD_NUMBER: _ClassVar[int]
@@ -56,6 +70,7 @@ class Greeting(_message.Message):
     CLUSTER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TLS_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     DATABASES_FIELD_NUMBER: _ClassVar[int]
+    TAKES_PIECES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     sender: str
     receiver: str
@@ -73,22 +88,25 @@ class Greeting(_message.Message):
     cluster_address: str
     cluster_tls_address: str
     databases: int
-    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ..., cluster_address: _Optional[str] = ..., cluster_tls_address: _Optional[str] = ..., databases: _Optional[int] = ...) -> None: ...
+    takes_pieces: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ..., cluster_address: _Optional[str] = ..., cluster_tls_address: _Optional[str] = ..., databases: _Optional[int] = ..., takes_pieces: _Optional[bool] = ...) -> None: ...
 
 class StateDigest(_message.Message):
-    __slots__ = ("index", "digest", "report", "containment")
+    __slots__ = ("index", "digest", "report", "containment", "condition")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
     CONTAINMENT_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
     index: int
     digest: int
     report: bytes
     containment: bytes
-    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ..., report: _Optional[bytes] = ..., containment: _Optional[bytes] = ...) -> None: ...
+    condition: bytes
+    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ..., report: _Optional[bytes] = ..., containment: _Optional[bytes] = ..., condition: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("group", "term", "append_entries", "append_entries_reply", "request_vote", "request_vote_reply", "timeout_now", "heartbeat", "heartbeat_reply")
+    __slots__ = ("group", "term", "append_entries", "append_entries_reply", "request_vote", "request_vote_reply", "timeout_now", "heartbeat", "heartbeat_reply", "piece_reply")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +116,7 @@ class Message(_message.Message):
     TIMEOUT_NOW_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_REPLY_FIELD_NUMBER: _ClassVar[int]
+    PIECE_REPLY_FIELD_NUMBER: _ClassVar[int]
     group: int
     term: int
     append_entries: AppendEntries
@@ -107,7 +126,8 @@ class Message(_message.Message):
     timeout_now: TimeoutNow
     heartbeat: Heartbeat
     heartbeat_reply: HeartbeatReply
-    def __init__(self, group: _Optional[int] = ..., term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., request_vote_reply: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ...) -> None: ...
+    piece_reply: PieceReply
+    def __init__(self, group: _Optional[int] = ..., term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., request_vote_reply: _Optional[_Union[RequestVoteReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., piece_reply: _Optional[_Union[PieceReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("previous_index", "previous_term", "commit_index", "entries", "read_round", "lost_seen")
@@ -168,6 +188,10 @@ class HeartbeatReply(_message.Message):
     READ_ROUND_FIELD_NUMBER: _ClassVar[int]
     read_round: int
     def __init__(self, read_round: _Optional[int] = ...) -> None: ...
+
+class PieceReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class RequestVote(_message.Message):
     __slots__ = ("last_index", "last_term", "pre_vote", "leadership_transfer")

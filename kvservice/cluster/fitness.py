@@ -1,0 +1,225 @@
+"""Decides which members are unfit to lead, and adapts this node's Raft core to slow disks and links.
+
+Nodes send each other their `Condition` once a second. A voter is *unfit* if another one that responds is far better
+(`is_far_better`), so a fault that all share makes none unfit. The core uses the result wherever a leader is chosen: an
+unfit node campaigns last, and is the last choice as a successor. An unfit leader hands over.
+
+Guarantees: only timeouts and the choice of a leader depend on this, never Raft's safety. A leader hands over only if a
+majority can store its votes. Slowness moves the leadership at most once in QUIET_MS. A member whose version sends no
+condition counts as healthy while it responds.
+Leaves to the caller: carrying the conditions, and calling ``check`` once a second. There is no clock, socket or event
+loop here, so the simulator runs this code unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from msgspec import DecodeError, Struct, msgpack
+from msgspec.structs import replace
+
+from kvservice.cluster.round_trips import RoundTrips
+from kvservice.dispatch.replica import Replica
+from kvservice.observability.logs import Event, Log
+from replication.core.leader import successor
+from replication.core.quorum import is_granted
+from replication.node import HUNG_MS, TICK_MS, Node
+
+SILENT_CHECKS: Final = 3
+"""A peer's condition is ignored once it has not been renewed for this many seconds."""
+SLOW_FOR_MS: Final = 10_000
+"""For how long a peer must have been far faster before the leader hands over."""
+QUIET_MS: Final = 300_000
+RETRY_MS: Final = 5000
+"""Between attempts to hand over, because writes wait during each."""
+STALLED_MS: Final = 20_000
+"""Without a commit for this long, writes are refused even though the disks of a majority make progress."""
+SLOW_SYNC_MS: Final = 1000
+SYNC_FACTOR: Final = 10
+"""The followers commit without the leader's disk, so only a very slow one is worth an election."""
+STARVED_SHARE: Final = 1 / 3
+CORES_FACTOR: Final = 4
+"""An overloaded leader is late too, but it uses as much processor time as a peer could get."""
+
+log = Log("cluster")
+
+
+class Condition(Struct, frozen=True, omit_defaults=True):
+    """What a node broadcasts with its digest. Unknown fields are ignored, so versions may differ."""
+
+    is_disk_hung: bool = False
+    is_disk_full: bool = False
+    sync_ms: int | None = None
+    """How long writes to the log take; None if there were none lately."""
+    is_starved: bool = False
+    """Whether the event loop was late for a large share of the time."""
+    cores: float = 1.0
+    """The processor time that the node got if it is starved, and otherwise its limit. It has no use for more than 1."""
+    is_stalled: bool = False
+    has_handed_over: bool = False
+    """Whether it gave up the leadership because of slowness within QUIET_MS."""
+    sent_ms: int = 0
+    echoes_ms: dict[str, int] = {}
+    """See cluster/round_trips."""
+
+    @property
+    def disk_faults(self) -> tuple[bool, bool]:
+        """A value that is greater for a worse disk."""
+        return self.is_disk_hung, self.is_disk_full
+
+
+class Resources(NamedTuple):
+    """What the caller measures. The two times are totals since the start."""
+
+    late_seconds: float = 0.0
+    """How long the event loop has been stalled."""
+    processor_seconds: float = 0.0
+    cores_max: float = 1.0
+    is_disk_full: bool = False
+
+
+def is_far_better(one: Condition, other: Condition) -> bool:
+    """Return whether ``one`` would be a far better leader than ``other``."""
+    if one.disk_faults != other.disk_faults:
+        return one.disk_faults < other.disk_faults
+    return _is_far_faster(one, other) and not _is_far_faster(other, one)
+
+
+def _is_far_faster(one: Condition, other: Condition) -> bool:
+    if other.is_starved and not one.is_starved and one.cores >= CORES_FACTOR * other.cores:
+        return True
+    return one.sync_ms is not None and (other.sync_ms or 0) >= max(SLOW_SYNC_MS, SYNC_FACTOR * one.sync_ms)
+
+
+class Fitness:
+    """The conditions of the members as one node knows them."""
+
+    def __init__(
+        self, replica: Replica, node: Node, is_contained: Callable[[str], bool], now_ms: Callable[[], int]
+    ) -> None:
+        self._replica = replica
+        self._node = node
+        self._raft = node.raft
+        self._is_contained = is_contained
+        self._now_ms = now_ms
+        self._own = Condition()
+        self._peers: dict[str, tuple[int, Condition]] = {}
+        """The last condition of each member, and the value of ``_checks`` when it came."""
+        self._checks = 0
+        self._round_trips = RoundTrips()
+        self._measured = now_ms(), Resources()
+        self._fit_at_ms = self._retry_at_ms = self._quiet_until_ms = now_ms()
+        self._committed = 0
+        """The commit index at the previous check."""
+
+    def condition(self) -> bytes:
+        """Return this node's condition, to be sent now."""
+        now_ms = self._now_ms()
+        echoes_ms = self._round_trips.echoes(now_ms)
+        return msgpack.encode(replace(self._own, is_stalled=self._node.is_stalled, sent_ms=now_ms, echoes_ms=echoes_ms))
+
+    def received(self, peer: str, content: bytes) -> None:
+        """Take a member's condition, which is empty from an earlier version."""
+        try:
+            condition = msgpack.decode(content, type=Condition)
+        except (DecodeError, UnicodeDecodeError):
+            self._peers.pop(peer, None)
+            return
+        self._peers[peer] = self._checks, condition
+        self._round_trips.received(peer, condition.sent_ms, condition.echoes_ms.get(self._raft.name), self._now_ms())
+
+    def check(self, resources: Resources) -> None:
+        """Measure this node, compare the voters, and act on the result."""
+        node, raft = self._node, self._raft
+        if node.is_stopped:
+            return
+        self._checks += 1
+        self._own = self._measure(resources)
+        self._replica.forwarder.batches.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
+        self._peers = {peer: known for peer, known in self._peers.items() if peer in raft.peers}
+        voters = self._responding_voters()
+        serving = [condition for name, condition in voters.items() if not self._is_contained(name)]
+        raft.unfit = {name for name, its in voters.items() if any(is_far_better(other, its) for other in serving)}
+        self._adapt_timeouts(voters)
+        with_disks = {name for name, condition in voters.items() if not condition.is_disk_hung}
+        if not node.is_leader or raft.name not in raft.unfit:
+            self._fit_at_ms = self._now_ms()
+        elif self._is_majority(with_disks):
+            self._hand_over(voters)
+        if node.is_leader:
+            is_able = self._is_majority(with_disks & {raft.name, *self._peers})
+            if node.progress_age_ms >= (STALLED_MS if is_able else HUNG_MS):
+                self._stall()
+        elif self._own.is_disk_hung or (raft.leader in voters and voters[raft.leader].is_stalled):
+            self._replica.forwarder.stop_waiting_for_log()
+        self._committed = node.commit_index
+
+    def _measure(self, resources: Resources) -> Condition:
+        now_ms = self._now_ms()
+        (before_ms, before), self._measured = self._measured, (now_ms, resources)
+        seconds = max(1, now_ms - before_ms) / 1000
+        is_starved = resources.late_seconds - before.late_seconds >= STARVED_SHARE * seconds
+        used_cores = (resources.processor_seconds - before.processor_seconds) / seconds
+        return Condition(
+            is_disk_hung=self._node.is_disk_hung,
+            is_disk_full=resources.is_disk_full,
+            sync_ms=self._node.recent_sync_ms,
+            is_starved=is_starved,
+            cores=min(1.0, used_cores if is_starved else resources.cores_max),
+            has_handed_over=now_ms < self._quiet_until_ms,
+        )
+
+    def _responding_voters(self) -> dict[str, Condition]:
+        raft = self._raft
+        found = {peer: Condition() for peer, progress in raft.progress.items() if progress.is_active}
+        for peer, (checks, condition) in self._peers.items():
+            if peer in found or (not raft.progress and self._checks - checks <= SILENT_CHECKS):
+                found[peer] = condition
+        found[raft.name] = self._own
+        return {name: condition for name, condition in found.items() if raft.configuration.is_voter(name)}
+
+    def _is_majority(self, names: set[str]) -> bool:
+        configuration = self._raft.configuration
+        return is_granted(configuration.voters, names, configuration.outgoing)
+
+    def _adapt_timeouts(self, voters: dict[str, Condition]) -> None:
+        """Tell the core the round trip to the leader and to the nearest majority, and how long voters take to sync."""
+        raft, round_trips = self._raft, self._round_trips
+        round_trips.sample(raft.peers)
+        nearest = sorted(map(round_trips.to, voters))[: len(raft.configuration.voters) // 2 + 1]
+        round_trip_ms = max([*nearest, round_trips.to(raft.leader or "")])
+        sync_ticks = {name: (its.sync_ms or 0) // TICK_MS for name, its in voters.items() if not its.is_disk_hung}
+        raft.set_delays(round_trip_ms // TICK_MS, sync_ticks)
+
+    def _hand_over(self, voters: dict[str, Condition]) -> None:
+        raft, own, now_ms = self._raft, self._own, self._now_ms()
+
+        def is_excluded(peer: str) -> bool:
+            # Writes would wait while a peer that lags catches up.
+            is_behind = raft.progress[peer].match < self._committed
+            return is_behind or self._is_contained(peer) or not is_far_better(voters[peer], own)
+
+        target = successor(raft.configuration, raft.progress, raft.unfit, is_excluded)
+        if not target or raft.transferee is not None or now_ms < self._retry_at_ms:
+            return
+        if own.disk_faults > voters[target].disk_faults:
+            reason = "its disk hangs" if own.is_disk_hung else "its disk is full"
+        else:
+            # This node's own last attempt may have failed, and then it tries again.
+            has_moved = any(its.has_handed_over for name, its in voters.items() if name != raft.name)
+            if has_moved or now_ms - self._fit_at_ms < SLOW_FOR_MS:
+                return
+            self._fit_at_ms, self._quiet_until_ms = now_ms, now_ms + QUIET_MS
+            reason = "it gets too little processor time" if own.is_starved else "its disk is slow"
+        self._retry_at_ms = now_ms + RETRY_MS
+        log.warning(Event.LEADER_UNFIT, successor=target, reason=reason)
+        self._node.transfer(target)
+
+    def _stall(self) -> None:
+        """Refuse writes until the next commit, and stop waiting for those that are pending."""
+        was_stalled = self._node.is_stalled
+        self._node.stall()
+        if not was_stalled:
+            log.warning(Event.WRITES_STALLED, seconds=self._node.commit_age_ms // 1000)
+            self._replica.router.admit_again()

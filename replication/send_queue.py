@@ -1,0 +1,188 @@
+"""The messages that wait for one peer, and their division into requests that a slow link carries quickly.
+
+An entry of 64 MiB takes half a minute at 20 Mbit/s. So a long request is sent in pieces, and heartbeats, votes, replies
+and digests go between them. The receiver reports the pieces to its Raft core, which counts them as progress.
+
+Guarantees: appends keep their order, and so do all other messages. Those overtake appends only while more than a piece
+is waiting. A message of a later term discards the appends of earlier ones, so a deposed leader does not fill the link.
+Memory is bounded; what does not fit is dropped and counted.
+Leaves to the caller: the stream, and resending lost messages (the Raft core does). There is no socket or clock here, so
+the simulator runs this code unchanged.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+
+from replication.core.messages import AppendEntries, AppendPiece, Message
+from replication.peer_channel import PeerOptions
+from replication.wire import (
+    MESSAGE_BYTES,
+    Batch,
+    Piece,
+    StateDigest,
+    WireError,
+    decode_piece,
+    decode_request,
+    encode_piece,
+    encode_request,
+    is_piece,
+    size_bytes,
+)
+
+REPORT_SECONDS: Final = 0.05
+"""Pieces are reported at most this often, because a fast link carries thousands a second."""
+
+
+class SendQueue:
+    """The sending side."""
+
+    def __init__(self, options: PeerOptions) -> None:
+        self.sends_pieces = False
+        """Whether the peer's version takes them."""
+        self.messages_sent = self.dropped = 0
+        self._options = options
+        self._new: deque[tuple[Message, int]] = deque()
+        """Messages with their sizes, oldest first."""
+        self._appends: deque[tuple[Message, int]] = deque()
+        """Older appends, which the other messages have overtaken."""
+        self._bytes = 0
+        """The size of both queues."""
+        self._digest: StateDigest | None = None
+        self._long = b""
+        """The request that is being sent in pieces."""
+        self._offset = 0
+        self._term = 0
+        """The term of ``_long`` and ``_appends``."""
+
+    @property
+    def size_bytes(self) -> int:
+        """How much waits to be sent."""
+        return self._bytes + len(self._long) - self._offset
+
+    def add(self, messages: Sequence[Message]) -> None:
+        """Queue messages. Hot path."""
+        options, queue = self._options, self._new
+        for message in messages:
+            size = size_bytes(message)
+            # An append may exceed the limit, so that one of any size can follow another.
+            if len(queue) >= options.queue_messages_max or (
+                size > MESSAGE_BYTES and self._bytes >= options.queue_bytes_max
+            ):
+                self.dropped += 1
+                continue
+            queue.append((message, size))
+            self._bytes += size
+
+    def add_digest(self, digest: StateDigest) -> None:
+        """Queue a digest in place of any earlier one."""
+        self._digest = digest
+
+    def keep_newest(self, count: int, bytes_max: int) -> None:
+        """Drop the oldest messages, while there is no stream."""
+        self._drop_appends()
+        queue = self._new
+        while len(queue) > count or (len(queue) > 1 and self._bytes > bytes_max):
+            self._bytes -= queue.popleft()[1]
+            self.dropped += 1
+
+    def next_request(self) -> bytes | None:
+        """Dequeue and encode the next request; return None if nothing is queued. Hot path."""
+        if self._long or self._appends or self._bytes > self._options.piece_bytes:
+            messages = self._take_all_but_appends()
+        else:
+            messages = [message for message, _ in self._new]
+            self._new.clear()
+            self._bytes = 0
+        if messages or self._digest is not None:
+            digest, self._digest = self._digest, None
+            self.messages_sent += len(messages)
+            return encode_request(messages, digest)
+        if self._appends and not self._long:
+            request = encode_request(self._take_appends())
+            if len(request) <= self._options.piece_bytes or not self.sends_pieces:
+                return request
+            self._long = request
+        return self._next_piece() if self._long else None
+
+    def _take_all_but_appends(self) -> list[Message]:
+        others: list[Message] = []
+        for message, size in self._new:
+            if message.term > self._term:
+                self._drop_appends()
+            if type(message) is not AppendEntries:
+                others.append(message)
+                self._bytes -= size
+            elif len(self._appends) < self._options.queue_messages_max:
+                self._appends.append((message, size))
+                self._term = message.term
+            else:
+                self.dropped += 1
+                self._bytes -= size
+        self._new.clear()
+        return others
+
+    def _take_appends(self) -> list[Message]:
+        appends, room = self._appends, self._options.request_bytes_max
+        messages: list[Message] = []
+        while appends and (not messages or appends[0][1] <= room):
+            message, size = appends.popleft()
+            messages.append(message)
+            room -= size
+            self._bytes -= size
+        self.messages_sent += len(messages)
+        return messages
+
+    def _next_piece(self) -> bytes:
+        request, start = self._long, self._offset
+        end = start + self._options.piece_bytes
+        is_last = end >= len(request)
+        self._long, self._offset = (b"", 0) if is_last else (request, end)
+        return encode_piece(Piece(self._term, start, request[start:end], is_last))
+
+    def _drop_appends(self) -> None:
+        self.dropped += len(self._appends)
+        self._bytes -= sum([size for _, size in self._appends])
+        self._appends.clear()
+        self._long, self._offset = b"", 0
+
+
+class RequestReader:
+    """The receiving side of one stream."""
+
+    def __init__(self, now_s: Callable[[], float], bytes_max: int = PeerOptions().message_bytes_max) -> None:
+        self._now_s = now_s
+        self._bytes_max = bytes_max
+        self._pieces: list[bytes] = []
+        self._size = self._term = 0
+        self._reported_s = -inf
+
+    def read(self, raw: bytes) -> Batch:
+        """Return what a request delivers. Raise WireError. Hot path."""
+        if is_piece(raw):
+            return self._add(decode_piece(raw))
+        batch = decode_request(raw)
+        if self._pieces and any(message.term > self._term for message in batch.messages):
+            # The sender has discarded the rest.
+            self._pieces, self._size = [], 0
+        return batch
+
+    def _add(self, piece: Piece) -> Batch:
+        if not piece.offset:
+            self._pieces, self._size, self._term = [], 0, piece.term
+        if piece.offset != self._size or not piece.content:
+            raise WireError(f"a piece of {len(piece.content)} bytes at {piece.offset} follows {self._size} bytes")
+        self._pieces.append(piece.content)
+        self._size += len(piece.content)
+        if self._size > self._bytes_max:
+            raise WireError(f"the pieces of a request exceed {self._bytes_max} bytes")
+        if piece.is_last:
+            request, self._pieces, self._size = b"".join(self._pieces), [], 0
+            return decode_request(request)
+        if (now_s := self._now_s()) < self._reported_s + REPORT_SECONDS:
+            return Batch([], None)
+        self._reported_s = now_s
+        return Batch([AppendPiece(piece.term)], None)

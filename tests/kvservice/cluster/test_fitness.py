@@ -1,0 +1,49 @@
+"""Which node is a far better leader than another, and how round trips are measured."""
+
+import pytest
+
+from kvservice.cluster.fitness import Condition, is_far_better
+from kvservice.cluster.round_trips import RoundTrips
+
+HEALTHY = Condition(sync_ms=0)
+FULL = Condition(is_disk_full=True)
+THROTTLED = Condition(is_starved=True, cores=0.1, sync_ms=0)
+
+
+@pytest.mark.parametrize(
+    ("better", "worse"),
+    [(HEALTHY, THROTTLED), (HEALTHY, Condition(sync_ms=1000)), (THROTTLED, FULL), (FULL, Condition(is_disk_hung=True))],
+)
+def test_a_node_is_far_better_than_one_with_a_worse_fault(better, worse):
+    assert is_far_better(better, worse)
+    assert not is_far_better(worse, better)
+
+
+COMPARABLE = {
+    "an overloaded leader": (HEALTHY, Condition(is_starved=True, cores=0.9)),
+    "a leader at the limit that all have": (Condition(cores=0.1), THROTTLED),
+    "a disk at 200 ms": (HEALTHY, Condition(sync_ms=200)),
+    "two slow disks": (Condition(sync_ms=400), Condition(sync_ms=2000)),
+    "a slow disk and an idle one": (Condition(), Condition(sync_ms=2000)),
+    "a slow disk and a slow processor": (THROTTLED, Condition(sync_ms=2000)),
+    "two full disks": (FULL, FULL),
+}
+
+
+@pytest.mark.parametrize(("one", "other"), COMPARABLE.values(), ids=COMPARABLE)
+def test_neither_of_two_comparable_nodes_is_far_better(one, other):
+    assert not is_far_better(one, other)
+    assert not is_far_better(other, one)
+
+
+def test_round_trips_ignore_clock_offsets_and_a_single_late_message():
+    here, there, offset_ms = RoundTrips(), RoundTrips(), 1_000_000
+    measured = []
+    for number, delay_ms in enumerate([1, 1, 900, 1, 100, 100]):
+        now_ms = 10_000 * number
+        there.received("here", now_ms, None, offset_ms + now_ms + delay_ms)
+        answered_ms = offset_ms + now_ms + 2000
+        here.received("there", answered_ms, there.echoes(answered_ms)["here"], now_ms + 2000 + delay_ms)
+        here.sample(["there"])
+        measured.append(here.to("there"))
+    assert measured == [0, 2, 2, 2, 2, 200]

@@ -1,0 +1,115 @@
+"""Elections, transfers and probes with slow disks and links."""
+
+import pytest
+
+from replication.core.leader import successor
+from replication.core.messages import (
+    AppendPiece,
+    EntryKind,
+    Heartbeat,
+    HeartbeatReply,
+    PieceReply,
+    RequestVote,
+    VoteReply,
+)
+from replication.core.raft import Role, Settings
+from tests.harness.lone_raft import PLAIN, appends, established, leader, node, ticks_until_term_grows, turn
+
+
+def pass_ticks(raft, count):
+    for _ in range(count):
+        raft.tick()
+    return turn(raft)
+
+
+def timed_out_candidate():
+    raft = node(term=1, settings=Settings())
+    raft.campaign()
+    raft.step("n2", VoteReply(2, True, True))
+    turn(raft)
+    pass_ticks(raft, 200)
+    assert (raft.term, raft.is_pre_vote) == (2, True)
+    return raft
+
+
+def test_a_vote_that_arrives_after_the_timeout_still_elects():
+    raft = timed_out_candidate()
+    raft.step("n2", VoteReply(2, True, False))
+    assert (raft.role, raft.term) == (Role.LEADER, 2)
+
+
+def test_a_late_vote_does_not_count_after_the_candidate_has_followed_a_leader():
+    raft = timed_out_candidate()
+    raft.step("n3", Heartbeat(2, 0, 0))
+    pass_ticks(raft, 200)
+    raft.step("n2", VoteReply(2, True, False))
+    assert (raft.role, raft.votes) == (Role.CANDIDATE, {"n1": True})
+
+
+def test_a_node_that_is_storing_its_vote_neither_campaigns_nor_grants_pre_votes():
+    raft = node(term=1, settings=Settings())
+    raft.is_saving_hard_state = True
+    raft.step("n2", RequestVote(2, 0, 0, True, False))
+    assert pass_ticks(raft, 500) == []
+    raft.is_saving_hard_state = False
+    assert pass_ticks(raft, 39) == []
+    assert len(pass_ticks(raft, 1)) == 2
+
+
+@pytest.mark.parametrize(
+    ("rival", "last", "role"), [("n1", 0, Role.FOLLOWER), ("n3", 0, Role.CANDIDATE), ("n3", 1, Role.FOLLOWER)]
+)
+def test_one_of_two_simultaneous_candidates_withdraws(rival, last, role):
+    raft = node("n2", term=1, settings=Settings())
+    raft.campaign()
+    raft.step(rival, RequestVote(2, last, last, True, False))
+    assert (rival, VoteReply(2, True, True)) in turn(raft)
+    assert raft.role is role
+
+
+@pytest.mark.parametrize(("round_trip_ticks", "timeout"), [(0, 40), (5, 40), (20, 160), (1000, 300)])
+def test_long_round_trips_lengthen_the_election_timeout(round_trip_ticks, timeout):
+    raft = node(term=1)
+    raft.step("n2", Heartbeat(1, 0, 0))
+    raft.set_delays(round_trip_ticks, {})
+    assert ticks_until_term_grows(raft) == timeout
+
+
+def test_an_unfit_node_campaigns_late_and_is_the_last_choice_as_a_successor():
+    raft = node(term=1)
+    raft.unfit = {"n1"}
+    assert ticks_until_term_grows(raft) == 240
+    raft = established(node())
+    assert successor(raft.configuration, raft.progress, {"n2"}) == "n3"
+    assert successor(raft.configuration, raft.progress, {"n2"}, "n3".__eq__) == "n2"
+
+
+def test_pieces_keep_the_leader_but_confirm_no_read_and_renew_no_lease():
+    follower = node("n2", term=1)
+    raft = established(node(settings=PLAIN._replace(check_quorum=True, read_lease=True)))
+    raft.read_index(1)
+    for _ in range(20):
+        follower.step("n1", AppendPiece(1))
+        assert pass_ticks(follower, 20) == [("n1", PieceReply(1))]
+        raft.step("n2", PieceReply(1))
+        pass_ticks(raft, 20)
+    assert (raft.role, raft.has_lease, raft.reads.confirmed) == (Role.LEADER, False, 0)
+
+
+def test_a_long_probe_is_repeated_without_its_entries():
+    raft = leader(node())
+    raft.propose(EntryKind.COMMANDS, 0, bytes(100_000))
+    assert len(appends(turn(raft))["n2"].entries) == 2
+    raft.step("n2", HeartbeatReply(1, 0))
+    assert appends(turn(raft))["n2"].entries == []
+
+
+def test_a_transfer_waits_for_the_slow_disk_of_its_target():
+    raft = established(node())
+    raft.set_delays(0, {"n2": 200})
+    raft.propose(EntryKind.COMMANDS, 0, b"x")
+    raft.transfer("n2")
+    pass_ticks(raft, 450)
+    assert raft.transferee == "n2"
+    pass_ticks(raft, 150)
+    assert raft.transferee is None

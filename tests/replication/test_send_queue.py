@@ -1,0 +1,89 @@
+"""Long requests travel in pieces, and heartbeats overtake them."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from replication.core.messages import AppendEntries, AppendPiece, Entry, Heartbeat, PieceReply, RequestVote
+from replication.peer_channel import PeerOptions
+from replication.send_queue import RequestReader, SendQueue
+from replication.wire import Piece, StateDigest, WireError, decode_request, encode_piece
+
+SMALL = PeerOptions(piece_bytes=1000, request_bytes_max=5000)
+
+
+def append(payload, term=1):
+    return AppendEntries(term, 0, 0, 0, [Entry(term, 1, 1, 0, payload)], 0)
+
+
+def connected(options):
+    queue = SendQueue(options)
+    queue.sends_pieces = True
+    return queue, RequestReader(count().__next__)
+
+
+def drain(queue, reader):
+    return [message for request in iter(queue.next_request, None) for message in reader.read(request).messages]
+
+
+@pytest.mark.slow
+def test_heartbeats_and_digests_wait_for_only_one_piece_of_a_64_mib_entry():
+    queue, reader = connected(PeerOptions())
+    large = append(Random(1).randbytes(1 << 20) * 64)
+    queue.add([large])
+    for number in range(512):
+        assert reader.read(queue.next_request()).messages == [AppendPiece(1)]
+        queue.add([Heartbeat(1, 0, number)])
+        queue.add_digest(StateDigest(number, 7))
+        assert reader.read(queue.next_request()) == ([Heartbeat(1, 0, number)], StateDigest(number, 7))
+    assert drain(queue, reader) == [large]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_every_message_arrives_once_and_in_order_among_its_kind(seed):
+    random = Random(seed)
+    queue, reader = connected(SMALL)
+    sent, received = [], []
+    for number in range(300):
+        payload = random.randbytes(random.randrange(random.choice((10, 1200, 9000))))
+        sent.append(random.choice((append(payload), Heartbeat(1, 0, number), PieceReply(1))))
+        queue.add(sent[-1:])
+        while random.random() < 0.6 and (request := queue.next_request()):
+            received += reader.read(request).messages
+    received += drain(queue, reader)
+    for kinds in (AppendEntries, (Heartbeat, PieceReply)):
+        assert [each for each in received if isinstance(each, kinds)] == [
+            each for each in sent if isinstance(each, kinds)
+        ]
+    assert (queue.size_bytes, queue.dropped, queue.messages_sent) == (0, 0, 300)
+
+
+def test_a_deposed_leader_stops_sending_its_entries():
+    queue, reader = connected(SMALL)
+    queue.add([append(bytes(9000)), append(bytes(9000))])
+    reader.read(queue.next_request())
+    vote, later = RequestVote(2, 0, 0, True, False), append(b"x" * 1500, term=2)
+    queue.add([vote, later])
+    assert drain(queue, reader) == [vote, AppendPiece(2), later]
+
+
+def test_a_peer_of_an_earlier_version_gets_whole_requests():
+    queue = SendQueue(SMALL)
+    queue.add([large := append(bytes(9000))])
+    assert decode_request(queue.next_request()).messages == [large]
+
+
+@pytest.mark.parametrize(
+    ("piece", "text"),
+    [
+        (Piece(1, 7, b"x", False), "follows 5"),
+        (Piece(1, 5, b"", False), "of 0 bytes"),
+        (Piece(1, 5, bytes(6), False), "exceed"),
+    ],
+)
+def test_an_invalid_piece_is_refused(piece, text):
+    reader = RequestReader(float, bytes_max=10)
+    reader.read(encode_piece(Piece(1, 0, bytes(5), False)))
+    with pytest.raises(WireError, match=text):
+        reader.read(encode_piece(piece))

@@ -1,0 +1,74 @@
+"""A simulated cluster makes progress while its disks, links or processors stay slow or hung."""
+
+from unittest.mock import patch
+
+import pytest
+
+from kvservice.cluster.fitness import Fitness
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.lasting_faults import NODE_FAULTS, SHARED_FAULTS
+from kvservice.simulation.report import simulate
+from kvservice.simulation.seeds import conditions_of
+from replication.core.state import RaftState
+from replication.node import Node
+from replication.send_queue import SendQueue
+from tests.simulation.planted_between_paths import edited
+
+
+def run(seed, *faults, nodes=3, lease=False):
+    conditions = Conditions(nodes, ("transfer",), fault_seconds=1, scripters=1, lease=lease, lasting_faults=faults)
+    return simulate(seed, 1, conditions)
+
+
+def check_progress(seed, *faults, **options):
+    report = run(seed, *faults, **options)
+    assert report.failure is None, "\n".join([report.failure.reason, report.failure.detail, *report.failure.events])
+    assert set(faults) <= set(report.faults)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", NODE_FAULTS)
+def test_a_cluster_with_slow_disks_and_links_handles_a_lasting_fault(fault):
+    check_progress(NODE_FAULTS.index(fault), *SHARED_FAULTS, fault)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("fault", NODE_FAULTS)
+@pytest.mark.parametrize("shared", SHARED_FAULTS)
+def test_five_nodes_with_leases_handle_each_pair_of_lasting_faults(shared, fault):
+    check_progress(10 + NODE_FAULTS.index(fault), shared, fault, nodes=5, lease=True)
+
+
+BUGS = {
+    "long requests are sent whole": (
+        lambda: edited(SendQueue, "next_request", "not self.sends_pieces", "True"),
+        ("low bandwidth",),
+        "bounded terms",
+    ),
+    "elections do not wait for the disk": (
+        lambda: patch.object(RaftState, "is_saving_hard_state", property(lambda _: False, lambda _, _value: None)),
+        ("slow disks", "dead leader"),
+        "bounded terms",
+    ),
+    "an unfit leader stays": (lambda: patch.object(Fitness, "_hand_over"), ("throttled leader",), "no able node"),
+    "a stalled leader takes writes": (lambda: patch.object(Fitness, "_stall"), ("hung majority",), "gets no answer"),
+    "acknowledgements pile up": (
+        lambda: edited(Node, "_promise_later", "earlier[:-1]", "earlier"),
+        ("hung follower",),
+        "bounded queues",
+    ),
+}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", BUGS)
+def test_the_rules_find_a_planted_bug(name):
+    plant, faults, violation = BUGS[name]
+    with plant():
+        failures = (run(seed, *faults).failure for seed in range(6))
+        assert any(failure is not None and violation in failure.reason for failure in failures)
+
+
+def test_ordinary_seeds_draw_every_lasting_fault():
+    drawn = {fault for seed in range(200) for fault in conditions_of(seed).lasting_faults}
+    assert drawn == {*SHARED_FAULTS, *NODE_FAULTS}
