@@ -63,7 +63,7 @@ def test_a_promise_that_rests_on_nothing_new_waits_for_what_is_on_its_way() -> N
     bench.hear(append(entry(1)))
     assert bench.wire.sent == []
     bench.report_all()
-    assert [type(message) for _, message in bench.wire.sent] == [AppendReply, AppendReply]
+    assert [type(message) for _, message in bench.wire.sent] == [AppendReply], "the second replaces the first"
     forget(bench)
     bench.hear(append(entry(1)))
     assert bench.told == ["promising", "send n2 AppendReply", "promised"]
