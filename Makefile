@@ -9,6 +9,7 @@ BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
 DRILL_ARGS ?=
+DEGRADED_ARGS ?=
 PLATFORMS ?=
 # The number of cores to use.
 JOBS ?= 2
@@ -48,7 +49,7 @@ FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
 NIGHTLY_PARTS = test-platforms nightly-tests pytest-python nightly-simulations nightly-shard-simulations \
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
-	test-sanitizers fuzz soak
+	test-degraded test-sanitizers fuzz soak
 
 # A sample of tests for each client interface, which `make test-all` runs a second time with the Python fallbacks in
 # place of the compiled modules. The tests of persistence, of data from released versions and of the compiled modules
@@ -189,9 +190,9 @@ helm-docs: install ## Generate the table of helm/redan/README.md and the schema 
 helm-check: install ## Check that the chart's table and schema are up to date
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
-# As root, these install the programs from Debian that a job of CI or the benchmarks need.
-.PHONY: debian-server debian-deployment debian-clients debian-bench
-debian-server debian-deployment debian-clients debian-bench: install
+# As root, these install the programs from Debian that a job of CI, the benchmarks or test-degraded need.
+.PHONY: debian-server debian-deployment debian-clients debian-bench debian-degraded
+debian-server debian-deployment debian-clients debian-bench debian-degraded: install
 	@.ci/install/debian_tools $(@:debian-%=%)
 
 # This target waits for user-tools because both run Maven, and two Maven runs must not download into its cache at once.
@@ -269,6 +270,10 @@ test-manifest: install chart-tools s3-tools ## Run the chart's pods and jobs as 
 test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## Test chart and image on a real Kubernetes; needs root; DRILL_ARGS="grow evict"
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
+.PHONY: test-degraded
+test-degraded: debian-degraded ## Test clusters with slow, hung, full and overloaded parts, beside etcd; needs root; DEGRADED_ARGS="--help"
+	$(BIN)/python -m tests.degraded $(DEGRADED_ARGS)
+
 .PHONY: image
 image: debian-deployment ## Build the image with buildah, and a parser for compose.yaml, into build/image; needs root
 	@.ci/release/build_image
@@ -298,7 +303,7 @@ nightly: ## Run test-all, then other platforms, all tests without compiled modul
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: tools debian-bench bench-tools
+nightly-tests: tools debian-degraded debian-bench bench-tools
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"

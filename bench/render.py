@@ -59,6 +59,10 @@ def figures_of(name: str, results: Path) -> str:
         return NOT_YET
     if source == "compare":
         return compared(content["runs"], part)
+    if source == "degraded":
+        return table_text(
+            {"title": "", "head": content["head"], "rows": [run["row"] for run in content["runs"].values()]}
+        )
     if source == "apps":
         return APPS[part](content)
     return "\n\n".join(map(table_text, tables_of(content)))
@@ -68,18 +72,19 @@ def environments(results: Path) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the name and environment of every result, and of every section that was run on its own."""
     for path in results.glob("*.json"):
         content = json.loads(path.read_text())
-        yield from ((name, run["environment"]) for name, run in content.get("runs", {path.stem: content}).items())
+        for name, run in content.get("runs", {path.stem: content}).items():
+            yield run.get("part_of", name), run["environment"]
 
 
 def origins(results: Path) -> str:
     """Return where the results were measured, and during which of them the machine had other work."""
-    machines = dict(environments(results))
+    machines = list(environments(results))
     names: dict[str, list[str]] = {}
-    for name, machine in sorted(machines.items()):
-        names.setdefault(origin(machine), []).append(name)
+    for name, line in sorted({(name, origin(machine)) for name, machine in machines}):
+        names.setdefault(line, []).append(name)
     commonest_first = sorted(names, key=lambda line: -len(names[line]))
     lines = commonest_first[:1] + [f"*Except {', '.join(names[line])}:* {line}" for line in commonest_first[1:]]
-    if busy := sorted(name for name, machine in machines.items() if machine["busy_cores"] > BUSY_CORES_MAX):
+    if busy := sorted({name for name, machine in machines if machine["busy_cores"] > BUSY_CORES_MAX}):
         lines.append(f"*The machine had other work during: {', '.join(busy)}.*")
     return "\n".join(lines)
 

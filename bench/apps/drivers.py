@@ -80,9 +80,9 @@ def driving(
                 process.kill()
 
 
-def built(name: str, *flags: str) -> Path:
-    """Return the program or library that is made of a C file of this package."""
-    source, program = HERE / f"{name}.c", SCRATCH / name
+def built(name: str, *flags: str, package: Path = HERE) -> Path:
+    """Return the program or library that is made of a C file of a package."""
+    source, program = package / f"{name}.c", SCRATCH / name
     if not program.exists() or program.stat().st_mtime < source.stat().st_mtime:
         SCRATCH.mkdir(parents=True, exist_ok=True)
         # Renamed into place, because another run may be executing the old one.

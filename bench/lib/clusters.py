@@ -50,6 +50,7 @@ class Cluster:
         SCRATCH.mkdir(parents=True, exist_ok=True)
         self.folder = Path(tempfile.mkdtemp(prefix=f"{self.side}-", dir=SCRATCH))
         self.numbers = range(nodes)
+        self.hosts = ["127.0.0.1" for _ in self.numbers]
         self.client_ports = [free_port() for _ in self.numbers]
         self.peer_ports = [free_port() for _ in self.numbers]
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -57,7 +58,7 @@ class Cluster:
     @property
     def endpoints(self) -> list[str]:
         """Return the gRPC address of every node."""
-        return [f"127.0.0.1:{port}" for port in self.client_ports]
+        return [f"{self.hosts[number]}:{self.client_ports[number]}" for number in self.numbers]
 
     @property
     def pids(self) -> list[int]:
@@ -157,17 +158,21 @@ class Etcd(Cluster):
 
     def command(self, number: int) -> list[str]:
         """Return the command line of a node."""
-        client, peer = (f"http://127.0.0.1:{ports[number]}" for ports in (self.client_ports, self.peer_ports))
-        members = ",".join(f"n{n}=http://127.0.0.1:{self.peer_ports[n]}" for n in self.numbers)
+        client, peer = (
+            f"http://{self.hosts[number]}:{ports[number]}" for ports in (self.client_ports, self.peer_ports)
+        )
+        members = ",".join(f"n{n}=http://{self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)
         fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), "--initial-cluster", members]
         addresses = ["--listen-client-urls", client, "--advertise-client-urls", client]
         addresses += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         return ["etcd", *fixed, *addresses, "--log-level", "error", "--logger", "zap"]
 
-    def _call(self, number: int, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        address = f"http://127.0.0.1:{self.client_ports[number]}/v3/{path}"
+    def _call(
+        self, number: int, path: str, body: dict[str, Any], timeout_s: float = CALL_SECONDS_MAX
+    ) -> dict[str, Any]:
+        address = f"http://{self.endpoints[number]}/v3/{path}"
         request = urllib.request.Request(address, json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=CALL_SECONDS_MAX) as answer:
+        with urllib.request.urlopen(request, timeout=timeout_s) as answer:
             found: dict[str, Any] = json.loads(answer.read())
             return found
 
@@ -213,11 +218,15 @@ class RedanCluster(Cluster):
             "resp": self.resp_ports, "grpc": self.client_ports, "peer": self.peer_ports, "admin": self._admin_ports,
         }  # fmt: skip
         addresses = [
-            word for plane, ports in planes.items() for word in (f"--{plane}-addr", f"127.0.0.1:{ports[number]}")
+            word
+            for plane, ports in planes.items()
+            for word in (f"--{plane}-addr", f"{self.hosts[number]}:{ports[number]}")
         ]
-        members = ",".join(f"n{n}=127.0.0.1:{self.peer_ports[n]}" for n in self.numbers)
-        fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), "--initial-cluster", members]
+        fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), *self._membership(number)]
         return [sys.executable, "-m", "kvservice", "serve", *fixed, *addresses, "--log-format", "json", *self._options]
+
+    def _membership(self, number: int) -> list[str]:
+        return ["--initial-cluster", ",".join(f"n{n}={self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)]
 
     def _call(self, number: int, method: str, request: Message, answer: type[Answer]) -> Answer:
         """Call the cluster service of a node; raises grpc.RpcError."""
@@ -247,7 +256,7 @@ class RedanCluster(Cluster):
 
     def write(self, number: int) -> None:
         """Set a key."""
-        with RespClient(self.resp_ports[number]) as client:
+        with RespClient(self.resp_ports[number], self.hosts[number]) as client:
             reply = client.call(b"SET", b"probe", b"x")
         if reply != b"OK":
             raise ValueError(f"SET answered {reply!r}")

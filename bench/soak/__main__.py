@@ -16,24 +16,13 @@ from threading import Event, Thread
 from time import monotonic
 from typing import Final
 
+from bench.lib.chart import CHART_SETTINGS, POD_MIB_MAX
 from bench.lib.clusters import RedanCluster
 from bench.lib.report import ROOT, TOOLS
 from bench.lib.resp_client import RespClient
 from bench.soak import loads
 from bench.soak.samples import GROWTH_MAX, Sample, growth_in, picture, sample
 
-CHART_SETTINGS: Final = (
-    "--maxmemory",
-    "512mb",
-    "--script-memory-max",
-    "64mb",
-    "--query-buffer-bytes-max",
-    "64mb",
-    "--output-buffer-bytes-max",
-    "64mb",
-)
-MEMORY_LIMIT_MIB: Final = 1024
-"""The chart's limit, which is the twice ``maxmemory`` of docs/sizing.md."""
 JOBS_PER_SECOND: Final = 50
 SAMPLE_SECONDS: Final = 1.0
 RESTART_SECONDS_MAX: Final = 180.0
@@ -65,8 +54,8 @@ class Soak:
                 with suppress(OSError, RuntimeError):
                     taken = sample(monotonic() - self._began_s, node, pid, port, cluster.folder / f"n{node}")
                     self.samples.append(taken)
-                    if taken.memory_mib > MEMORY_LIMIT_MIB and not self._is_over_limit.is_set():
-                        self.problems.append(f"node {node} exceeded {MEMORY_LIMIT_MIB} MiB after {taken.seconds:.0f} s")
+                    if taken.memory_mib > POD_MIB_MAX and not self._is_over_limit.is_set():
+                        self.problems.append(f"node {node} exceeded {POD_MIB_MAX} MiB after {taken.seconds:.0f} s")
                         self._is_over_limit.set()
 
     def disturb(self) -> None:

@@ -1,0 +1,114 @@
+"""Runs real clusters with slow, hung, full and overloaded parts, and prints a row for each situation.
+
+Exits with 1 if Redan misses an expectation or a situation cannot be set up. What etcd misses is only noted. Several
+runs can go on side by side. The nodes' logs are left in build/degraded; docs/performance.md describes the method.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import json
+import os
+import shutil
+import signal
+import sys
+import time
+import traceback
+from typing import Final
+
+from bench.lib import report
+from bench.lib.clusters import SIDES, ClusterSide
+from bench.lib.experiment import Cell, Table, cell_text, progress, table_text
+from tests.degraded.clusters import MIB, DegradedEtcd, DegradedRedan
+from tests.degraded.situations import Situation, situations
+from tests.degraded.trial import Trial
+from tests.harness.links import has_namespaces
+
+HEAD: Final = ("Situation", "Side", "No service, s", "Elections", "Peak, MiB", "Lost", "Status (after)", "Outcome")
+LOGS: Final = report.ROOT / "build" / "degraded"
+OVERLOAD_S: Final = 600
+KEYS: Final = 5_000_000
+DEFAULTS: Final = situations(OVERLOAD_S, KEYS)
+
+
+def measure(name: str, situation: Situation, side: ClusterSide) -> Trial:
+    cluster = DegradedRedan(situation.options) if side == "redan" else DegradedEtcd()
+    with cluster.started(situation.volume_bytes, LOGS / f"{name}-{side}"):
+        trial = Trial(cluster)
+        progress(f"{name}, {side}: A, B and C are the nodes {trial.nodes}")
+        trial.run(situation.run)
+    return trial
+
+
+def row_of(title: str, trial: Trial) -> list[Cell]:
+    outcome = "; ".join([*trial.notes, *(f"**{failure}**" for failure in trial.failures)])
+    figures = [round(trial.longest_pause_s(), 2), trial.elections, trial.peak_bytes // MIB, trial.lost]
+    return [title, trial.cluster.side, *figures, trial.status_text(), trial.by_role(outcome)]
+
+
+def store(name: str, side: ClusterSide, row: list[Cell]) -> None:
+    """Replace one row of the stored results, and keep the others."""
+    run = {"part_of": f"degraded ({side})", "environment": report.environment(), "row": row}
+    order = [f"{each} {its_side}" for each, situation in DEFAULTS.items() for its_side in situation.sides]
+    path = report.RESULTS / "degraded.json"
+    LOGS.mkdir(parents=True, exist_ok=True)
+    with (LOGS / "results.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        runs = json.loads(path.read_text())["runs"] if path.exists() else {}
+        runs[f"{name} {side}"] = run
+        report.write("degraded", {"head": HEAD, "runs": {key: runs[key] for key in order if key in runs}}, quick=False)
+
+
+def parse(arguments: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.degraded", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"by default all: {', '.join(DEFAULTS)}")
+    parser.add_argument("--skip", nargs="+", default=[], metavar="NAME", help="situations to leave out")
+    parser.add_argument("--side", choices=SIDES, help="by default both")
+    parser.add_argument("--overload-seconds", type=int, default=OVERLOAD_S, help="by default %(default)s")
+    parser.add_argument("--keys", type=int, default=KEYS, help="for many-keys; by default %(default)s")
+    parser.add_argument("--store", action="store_true", help="keep the rows in bench/results, for make bench-docs")
+    options = parser.parse_args(arguments)
+    if unknown := {*options.names, *options.skip} - DEFAULTS.keys():
+        parser.error(f"no such situation: {', '.join(sorted(unknown))}")
+    names = [name for name in options.names or DEFAULTS if name not in options.skip]
+    options.runs = [(name, side) for name in names for side in DEFAULTS[name].sides if options.side in (None, side)]
+    if not options.runs:
+        parser.error("these options leave nothing to run")
+    if not has_namespaces():
+        parser.error("needs root, ip and iptables: run make test-degraded as root")
+    if any(side == "etcd" for _, side in options.runs) and not shutil.which("etcd"):
+        parser.error("needs etcd: run make test-degraded, or add --side redan")
+    return options
+
+
+def main(arguments: list[str]) -> int:
+    options = parse(arguments)
+    sized = situations(options.overload_seconds, options.keys)
+    rows, failed = [], []
+    for name, side in options.runs:
+        began_s = time.monotonic()
+        try:
+            trial = measure(name, sized[name], side)
+        except Exception:
+            traceback.print_exc()
+            failed.append(f"{name} ({side} was not measured)")
+            continue
+        rows.append(row := row_of(sized[name].title, trial))
+        progress(f"  {' | '.join(map(cell_text, row[2:]))} | took {time.monotonic() - began_s:.0f} s")
+        if side == "redan" and trial.failures:
+            failed.append(name)
+        if options.store:
+            store(name, side, row)
+    print(table_text(Table("", HEAD, rows).as_json()))
+    if failed:
+        print(f"\nFailed: {', '.join(failed)}. The logs are in {LOGS}.")
+    return int(bool(failed))
+
+
+if __name__ == "__main__":
+    # Unwinds, so that no namespace or mount is left behind.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # The nodes' network has no way out, so neither they nor their clients could reach a proxy.
+    os.environ.update(no_proxy="*", NO_PROXY="*")
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,93 @@
+"""The checks of `make test-degraded` can fail, and its results reach the documents."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench import render
+from bench.lib import report
+from tests.degraded.__main__ import HEAD, measure, parse, store
+from tests.degraded.faults import Disk, NoEffectError
+from tests.degraded.situations import Situation
+from tests.degraded.trial import Trial, Write, longest_pause_s
+from tests.harness.links import has_namespaces
+from tests.harness.waiting import TIMEOUT_S, until
+
+
+@pytest.fixture
+def as_root(monkeypatch: pytest.MonkeyPatch) -> None:
+    if not has_namespaces():
+        pytest.skip("needs root and network namespaces")
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setenv("NO_PROXY", "*")
+
+
+@pytest.mark.parametrize(("answers_s", "pause_s"), [([], 10), ([5, 17], 7), ([19, 11], 8), ([11, 25], 9)])
+def test_a_pause_also_counts_at_either_end_of_the_period(answers_s: list[int], pause_s: int) -> None:
+    assert longest_pause_s([Write(0, b"key", 0, answered_s) for answered_s in answers_s], 10, 20) == pause_s
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [("typo", "no such situation"), ("--skip typo", "no such situation"), ("overload --side etcd", "nothing to run")],
+)
+def test_a_wrong_selection_is_refused(arguments: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        parse(arguments.split())
+    assert error in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_separate_runs_fill_one_table_and_keep_their_origins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = report.environment()
+    monkeypatch.setattr(report, "RESULTS", tmp_path)
+    monkeypatch.setattr(report, "environment", machine.copy)
+    runs = [("cut-link", "redan"), ("syncs-2s", "etcd"), ("syncs-2s", "redan"), ("cut-link", "redan")]
+    for number, (name, side) in enumerate(runs):
+        machine["commit"] = f"run{number}"
+        store(name, side, [number] * len(HEAD))
+    assert [line.split()[1] for line in render.figures_of("degraded", tmp_path).splitlines()[2:]] == ["2", "1", "3"]
+    assert [number for number in range(len(runs)) if f"run{number}" in render.origins(tmp_path)] == [1, 2, 3]
+
+
+@pytest.mark.nightly
+@pytest.mark.usefixtures("as_root")
+@pytest.mark.parametrize("call", ["fsync(1)", "fdatasync(1)", "pwritev(1, [b'x'], 0, os.RWF_DSYNC)"])
+def test_a_hung_disk_holds_each_kind_of_sync_until_the_fault_ends(call: str, tmp_path: Path) -> None:
+    disk = Disk(tmp_path / "control")
+    with (tmp_path / "file").open("wb") as file, disk.slow(TIMEOUT_S):
+        program = subprocess.Popen([*disk.wrapper, sys.executable, "-c", f"import os; os.{call}"], stdout=file)
+        until(lambda: disk.delayed_syncs == 1)
+        with pytest.raises(subprocess.TimeoutExpired):
+            program.wait(0.2)
+    assert program.wait(TIMEOUT_S) == 0
+
+
+@pytest.mark.nightly
+@pytest.mark.usefixtures("as_root")
+def test_a_slow_disk_that_has_delayed_nothing_is_an_error(tmp_path: Path) -> None:
+    disk = Disk(tmp_path / "control")
+    with pytest.raises(NoEffectError), disk.slow(1):
+        subprocess.run([*disk.wrapper, "true"], check=True)
+
+
+@pytest.mark.nightly
+@pytest.mark.usefixtures("as_root")
+@pytest.mark.parametrize("side", ["redan", "etcd"])
+def test_a_lost_write_an_exit_and_an_election_are_reported(side: str) -> None:
+    def go_wrong(trial: Trial) -> None:
+        trial.cluster.delete(trial.leader, trial.writes[0].key)
+        trial.cluster.kill(trial.leader)
+        trial.expect_writes(trial.followers)
+        trial.expect_elections(at_most=0)
+        with pytest.raises(NoEffectError):
+            trial.verify_delay(0, TIMEOUT_S)
+
+    trial = measure("planted", Situation("", go_wrong), side)
+    elections, *others = trial.failures
+    assert elections.startswith("elections in all")
+    assert (others, trial.lost) == (["1 of the nodes exited", "acknowledged writes were lost"], 1)
