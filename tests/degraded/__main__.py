@@ -106,9 +106,15 @@ def main(arguments: list[str]) -> int:
     return int(bool(failed))
 
 
+def exit_in_order(number: int, _frame: object) -> None:
+    """Unwind, so that no namespace or mount is left behind. A second signal would interrupt that."""
+    signal.signal(number, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
 if __name__ == "__main__":
-    # Unwinds, so that no namespace or mount is left behind.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, exit_in_order)
+    signal.signal(signal.SIGINT, exit_in_order)
     # The nodes' network has no way out, so neither they nor their clients could reach a proxy.
     os.environ.update(no_proxy="*", NO_PROXY="*")
     sys.exit(main(sys.argv[1:]))

@@ -19,7 +19,9 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import grpc
 import hiredis
+from google.protobuf import any_pb2
 
 from bench.lib.clusters import CALL_SECONDS_MAX, NODES, Cluster, Etcd, RedanCluster
 from bench.lib.resp_client import RespClient
@@ -27,6 +29,7 @@ from bench.lib.servers import free_port
 from tests.degraded.faults import Disk
 from tests.harness.links import NAMESPACES, NamespaceLinks, inside
 from tests.harness.small_disk import small_disk
+from tests.harness.waiting import until
 
 MIB: Final = 1 << 20
 CLIENT_TIMEOUT_S: Final = 10.0
@@ -106,6 +109,14 @@ class DegradedCluster(Cluster):
             calls = {number: pool.submit(ask, number) for number in self.running()}
         return {number: call.result() for number, call in calls.items() if not isinstance(call.exception(), FAILURES)}
 
+    def put_anywhere(self, numbers: Sequence[int], key: bytes, value: bytes) -> bool:
+        """Try a write through one node after another; return whether any has acknowledged it."""
+        for number in numbers:
+            with suppress(*FAILURES):
+                self.put(number, key, value)
+                return True
+        return False
+
     def put(self, number: int, key: bytes, value: bytes, timeout_s: float = CLIENT_TIMEOUT_S) -> None:
         raise NotImplementedError
 
@@ -123,7 +134,7 @@ class DegradedCluster(Cluster):
         raise NotImplementedError
 
     def term(self) -> int:
-        """Return the highest term of any node; 0 if none answers."""
+        """Return the highest term of any node."""
         raise NotImplementedError
 
     def findings(self) -> list[Finding]:
@@ -184,7 +195,7 @@ class DegradedRedan(DegradedCluster, RedanCluster):
         return NAMES.index(state["node"]) if state and state["leader"] == state["node"] else None
 
     def term(self) -> int:
-        return max((state["term"] for state in self._states()), default=0)
+        return max(state["term"] for state in until(self._states, "a node that answers"))
 
     def findings(self) -> list[Finding]:
         if (state := self._cluster_state()) is None:
@@ -214,10 +225,26 @@ class DegradedRedan(DegradedCluster, RedanCluster):
 
 
 class DegradedEtcd(DegradedCluster, Etcd):
-    """Uses etcd's JSON gateway."""
+    """Writes with gRPC, because etcd's JSON gateway is far slower for large values.
+
+    gRPC connects from its own threads, which are outside the nodes' network, so it uses a Unix socket.
+    """
+
+    def command(self, number: int) -> list[str]:
+        # etcd takes a socket's path only in the form of a host and a port, relative to its working directory.
+        urls = f"http://{self.endpoints[number]},unix://socket:{number}"
+        options = ["--listen-client-urls", urls, "--log-level", "info"]
+        return ["env", f"--chdir={self.folder}", *super().command(number), *options]
 
     def put(self, number: int, key: bytes, value: bytes, timeout_s: float = CLIENT_TIMEOUT_S) -> None:
-        self._call(number, "kv/put", _encoded(key=key, value=value), timeout_s)
+        # Any has the same encoding as a PutRequest with only a key and a value, so etcd's stubs are not needed.
+        request = any_pb2.Any(type_url=key.decode(), value=value).SerializeToString()
+        with grpc.insecure_channel(f"unix://{self.folder}/socket:{number}") as channel:
+            try:
+                channel.unary_unary("/etcdserverpb.KV/Put")(request, timeout=timeout_s)
+            except grpc.RpcError as error:
+                kind = TimeoutError if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED else OSError
+                raise kind(error.details()) from error
 
     def get(self, number: int, key: bytes) -> bytes | None:
         found = self._call(number, "kv/range", _encoded(key=key), CLIENT_TIMEOUT_S).get("kvs")
@@ -236,8 +263,9 @@ class DegradedEtcd(DegradedCluster, Etcd):
         return 3 * MIB // 2 - 1024
 
     def term(self) -> int:
-        states = self.ask_all(lambda number: self._call(number, "maintenance/status", {}))
-        return max((int(state["raftTerm"]) for state in states.values()), default=0)
+        # Its status has the term of the last applied entry, which leaves out elections that nobody has won yet.
+        logs = "".join(log.read_text() for log in self.folder.glob("log*"))
+        return max(map(int, re.findall(r"became \w+ at term (\d+)", logs)))
 
     def findings(self) -> list[Finding]:
         healthy = self.ask_all(lambda number: _fetch(f"http://{self.endpoints[number]}/health"))

@@ -23,7 +23,8 @@ BEFORE_KILL_S: Final = 4.0
 FAILOVER_ELECTIONS_MAX: Final = 4
 """Allows for split votes, and for timeouts that have yet to back off."""
 VOLUME_BYTES: Final = 8192 * MIB
-SMALL_VOLUME_BYTES: Final = 400 * MIB
+SMALL_VOLUME_BYTES: Final = 640 * MIB
+"""Just large enough for an empty node to raise no alarm."""
 
 
 class Situation(NamedTuple):
@@ -81,9 +82,7 @@ def full_volumes(trial: Trial) -> None:
     cluster.put(trial.leader, b"kept", value)
     keys = []
     for number in range(SMALL_VOLUME_BYTES // MIB):
-        try:
-            cluster.put(trial.leader, key := b"filler:%d" % number, os.urandom(MIB))
-        except FAILURES:
+        if not cluster.put_anywhere(trial.nodes, key := b"filler:%d" % number, os.urandom(MIB)):
             break
         keys.append(key)
     else:
@@ -93,7 +92,7 @@ def full_volumes(trial: Trial) -> None:
     trial.expect_alarm("disk")
     reads = list(cluster.ask_all(partial(cluster.get, key=b"kept")).values()).count(value)
     trial.expect(reads == len(trial.nodes), f"{reads} of the nodes answered a read")
-    if not reads:
+    if reads < len(trial.nodes):
         return
     for key in keys:
         cluster.delete(trial.leader, key)
@@ -154,7 +153,7 @@ def throttled_follower(trial: Trial) -> None:
 def _fail_over(trial: Trial, write_s_min: float) -> None:
     """Expect the cluster to keep its leader, and to elect another one when that is killed."""
     since_s = time.monotonic()
-    trial.expect_writes(trial.nodes)
+    trial.expect_writes(trial.nodes, "before the kill", TIMEOUT_S / 2)
     trial.hold(BEFORE_KILL_S)
     trial.expect_elections(at_most=0, when="before the kill")
     trial.kill_leader()

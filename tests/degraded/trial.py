@@ -117,10 +117,7 @@ class Trial:
         numbers = count()
 
         def overwrite() -> None:
-            for node in nodes:
-                with suppress(*FAILURES):
-                    self.cluster.put(node, b"bulk:%d" % (next(numbers) % BULK_KEYS), os.urandom(BULK_VALUE_BYTES))
-                    return
+            self.cluster.put_anywhere(nodes, b"bulk:%d" % (next(numbers) % BULK_KEYS), os.urandom(BULK_VALUE_BYTES))
 
         self._clients.enter_context(repeating(overwrite, WRITE_INTERVAL_S))
 
@@ -143,7 +140,7 @@ class Trial:
             return False
         return True
 
-    def expect_writes(self, nodes: list[int]) -> None:
+    def expect_writes(self, nodes: list[int], when: str = "", timeout_s: float = TIMEOUT_S) -> None:
         """Expect each of the nodes to acknowledge writes that are sent from now on."""
         now_s = time.monotonic()
 
@@ -151,7 +148,7 @@ class Trial:
             writers = [write.node for write in self.writes_since(now_s)]
             return all(writers.count(node) >= WRITES_MIN for node in nodes)
 
-        self.eventually(all_have_written, "writes did not resume")
+        self.eventually(all_have_written, f"writes did not resume {when}".strip(), timeout_s)
 
     def expect_elections(self, at_most: int, when: str = "in all") -> None:
         self.expect(self.count_elections() <= at_most, f"elections {when}: {self.elections}, above {at_most}")
@@ -190,12 +187,12 @@ class Trial:
         return longest_pause_s(self.writes, self._began_s, self._ended_s)
 
     def status_text(self) -> str:
-        """Return the first thing that the status said, and its first alarms, each with its time."""
+        """Return the first thing that the status said, and its first kinds of alarms, each with its time."""
         shown: dict[str, str] = {}
         for finding, after_s in self.findings.items():
             if finding.is_alarm or not shown:
-                # A title that differs only in a figure is the same alarm.
-                shown.setdefault(re.sub(r"\b\d[\d.,]*", "", finding.title), f"{finding.title} ({after_s:.0f} s)")
+                # A title that differs only in a figure or a node is the same kind of alarm.
+                shown.setdefault(re.sub(r"\d[\d.,]*", "", finding.title), f"{finding.title} ({after_s:.0f} s)")
         return self.by_role("; ".join(list(shown.values())[: 1 + ALARMS_SHOWN])) or "Healthy"
 
     def by_role(self, text: str) -> str:
