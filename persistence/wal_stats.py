@@ -29,6 +29,8 @@ class WalStats:
         self.base_bytes = 0
         """The size on disk when the log was opened, or last purged."""
         self.last_error = ""
+        self.is_waiting_for_space = False
+        """Whether the next segment does not fit on the disk. Appends wait once the active one is full."""
 
     def count_sync(self, seconds: float) -> None:
         """Count one sync and how long it took."""

@@ -21,6 +21,7 @@ from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
+from kvservice.node.disk_state import DiskState
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
@@ -60,6 +61,7 @@ class ThisNode:
         self.group: GroupPort = StartingGroup(config)
         self.wal_stats = WalStats()
         self.snapshots: SnapshotsPort = StartingSnapshots()
+        self.disk = DiskState()
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
         self.buffers = ClientBuffers(config)

@@ -1,0 +1,20 @@
+"""What a node knows about the space on its own disk and on those of the other members.
+
+cluster/disk_space keeps it up to date. It decides only which writes are admitted, never what an entry does.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class DiskState:
+    """The result of the last measurement."""
+
+    is_full: bool = False
+    """Whether this node needs all its free space for the next snapshot and for deletes."""
+    writes_refused_for: tuple[str, ...] = ()
+    """The members because of whose full disks the leader refuses writes that add data; empty while it takes them."""
+    needed_bytes: int = 0
+    """The free space below which this node's disk is full."""
