@@ -29,7 +29,7 @@ Tree::
     │   ├── ShardUnreachable    the shard that is needed cannot be reached, or has no plan
     │   ├── ShuttingDown        the node is shutting down
     │   ├── Overloaded          a bound on queued work is reached
-    │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted
+    │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted, or the disks are full
     │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── DeadlinePassed      the caller has given up, or is about to
@@ -337,7 +337,7 @@ class RepliesTooLarge(NotAppliedError):
 
 
 class OutOfMemory(NotAppliedError):
-    """maxmemory is reached and nothing may be evicted."""
+    """maxmemory is reached and nothing may be evicted, or the disks are full."""
 
     resp_prefix = "OOM"
     grpc_status = "RESOURCE_EXHAUSTED"

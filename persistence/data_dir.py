@@ -14,6 +14,7 @@ Layout:
     META         JSON: format, identity (hex), salt (hex), log_created, charter (the cluster metadata, hex),
                  incarnation, crc32c over the others as compact JSON
     LOCK         flock; holds the pid of its holder as text
+    RESERVE      persistence.reserve
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
     damaged/     what `set_aside` has moved away
@@ -210,8 +211,8 @@ def take_lock(path: Path) -> int:
         os.close(handle)
         raise DiskFailed("flock", str(file), error.errno or 0) from error
     try:
-        os.ftruncate(handle, 0)
-        os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
+        # Overwrite first: on a full disk, a block that was given up may not come back.
+        os.ftruncate(handle, os.pwrite(handle, f"{os.getpid()}\n".encode(), 0))
     except OSError as error:
         os.close(handle)
         raise DiskFailed("pwrite", str(file), error.errno or 0) from error

@@ -21,6 +21,7 @@ from typing import Final, Literal, Protocol, TypeVar
 from persistence.dsync import honours_dsync
 from persistence.errors import DiskFailed
 from persistence.portable import DSYNC_FLAG, drop_cached_pages, sync_data, sync_file
+from persistence.reserve import NO_SPACE, Reserve
 
 OpenMode = Literal["read", "write", "create"]
 """read: must exist. write: must exist, read and write. create: read and write, emptied when it exists."""
@@ -95,15 +96,23 @@ class Disk(Protocol):
         ...
 
 
-def write_zeros(disk: Disk, handle: int, start: int, end: int) -> None:
+def write_zeros(disk: Disk, handle: int, start: int, end: int, wait_for_space: Callable[[], bool] = bool) -> None:
     """Fill a range with real zeros, durably, in slices.
 
     Real zeros rather than fallocate: a later fdatasync then has no extent to convert. Measured on ext4, 1 KiB write and
     fdatasync: 165 us into zeros, 200 us into fallocated space, 270 us when the file grows.
+
+    If the disk is full, a write is repeated for as long as ``wait_for_space`` returns True. A sync never is.
     """
     for offset in range(start, end, ZERO_SLICE_BYTES):
         count = min(ZERO_SLICE_BYTES, end - offset)
-        disk.pwritev(handle, (_ZEROS if count == ZERO_SLICE_BYTES else bytes(count),), offset)
+        while True:
+            try:
+                disk.pwritev(handle, (_ZEROS if count == ZERO_SLICE_BYTES else bytes(count),), offset)
+                break
+            except DiskFailed as error:
+                if error.errno not in NO_SPACE or not wait_for_space():
+                    raise
         disk.fdatasync(handle)
 
 
@@ -153,6 +162,8 @@ class RealDisk:
     def __init__(self, spare_files: int = 0) -> None:
         self.has_dsync = False
         """Whether a durable write is one system call. Until `choose_sync` has run it is two, which always works."""
+        self.reserve: Reserve | None = None
+        """Gives space to the calls that find the disk full."""
         self._names: dict[int, str] = {}
         self._directories: dict[Path, int] = {}
         """Descriptors that `fsync_dir` keeps, by path."""
@@ -175,7 +186,16 @@ class RealDisk:
 
     def _open(self, path: Path, flags: int) -> int:
         """Open a file. Raises OSError."""
-        return self._in_spare_place(lambda: os.open(path, flags, 0o600))
+        return self._in_spare_place(lambda: self._with_reserve(lambda: os.open(path, flags, 0o600), path))
+
+    def _with_reserve(self, call: Callable[[], T], file: Path | str, size_bytes: int = 0) -> T:
+        """Make a call that needs disk space, releasing reserved space if necessary. Raises OSError."""
+        while True:
+            try:
+                return call()
+            except OSError as error:
+                if error.errno not in NO_SPACE or not (self.reserve and self.reserve.release(Path(file), size_bytes)):
+                    raise
 
     def _in_spare_place(self, open_it: Callable[[], T]) -> T:
         """Call a function that needs a descriptor, releasing a spare one if necessary. Raises OSError."""
@@ -238,11 +258,15 @@ class RealDisk:
 
     def pwritev(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
         """Write the buffers one after the other at offset."""
-        try:
+        expected = sum(map(len, buffers))
+
+        def write() -> None:
             written = os.pwritev(handle, buffers, offset)
-            expected = sum(map(len, buffers))
             if written != expected:
                 _write_rest(handle, b"".join(buffers), written, offset)
+
+        try:
+            self._with_reserve(write, self.name_of(handle), expected)
         except OSError as error:
             raise self._failed("pwrite", self.name_of(handle), error) from error
 
@@ -281,7 +305,7 @@ class RealDisk:
     def rename(self, source: Path, target: Path) -> None:
         """Give a file another name, replacing what had that name."""
         try:
-            os.replace(source, target)
+            self._with_reserve(lambda: os.replace(source, target), target)
         except OSError as error:
             raise self._failed("rename", str(target), error) from error
         # Later errors on the open file must report its new name.

@@ -136,6 +136,8 @@ class LogWriter:
         self.take_prepared: Callable[[int, int], PreparedSegment] = self._prepare_now
         self.replace_full: Callable[[int, int], object] = lambda handle, _sequence: disk.close(handle)
         """Closes a full segment's file, and may reuse its descriptor for the segment with the given sequence."""
+        self.wait_for_space: Callable[[], bool] = bool
+        """Pauses when a segment cannot grow on a full disk, and returns whether to try again."""
         self._disk = disk
         self._salt = salt
         self._always = options.fsync == "always"
@@ -358,7 +360,8 @@ class LogWriter:
         needed = HEADER_BYTES + len(padded(encode_records(carried))) + frame_bytes + CONTROL_ROOM_BYTES
         if needed > prepared.capacity:
             capacity = -(-needed // PAGE_BYTES) * PAGE_BYTES
-            write_zeros(self._disk, prepared.handle, prepared.capacity, capacity)
+            write_zeros(self._disk, prepared.handle, prepared.capacity, capacity, self.wait_for_space)
+            self.stats.is_waiting_for_space = False
             prepared = prepared._replace(capacity=capacity)
         first_index = self.last_index + 1
         header = encode_header(self._salt, sequence, first_index, prepared.capacity, continued_crc, carried)

@@ -3,6 +3,7 @@
 Guarantees:
 - At most one segment is prepared at a time. `take` returns the requested one, or raises the error of its preparation.
   An error in any job stops the thread and is reported once.
+- On a full disk the preparation waits for space. Other jobs run meanwhile, because a purge may free it.
 - The next segment's file is opened long before it is needed: at startup, and later right after a full segment's
   descriptor is closed. So the log keeps working in a process that has run out of file descriptors.
 Leaves to the caller: never calling `request` and `take` at the same time.
@@ -19,13 +20,16 @@ from typing import Final, NamedTuple
 
 from persistence.disk import Disk, write_zeros
 from persistence.errors import DiskFailed
+from persistence.reserve import NO_SPACE
 from persistence.segment import prepared_path
+from persistence.wal_stats import WalStats
 
 FREE_DESCRIPTOR_SECONDS_MAX: Final = 10.0
 """How long to wait for a free descriptor if a client connection took the released one. After that the log fails, and
 the cluster is better off with another leader.
 """
 FREE_DESCRIPTOR_POLL_SECONDS: Final = 0.02
+SPACE_POLL_SECONDS: Final = 0.1
 
 
 class PreparedSegment(NamedTuple):
@@ -37,7 +41,12 @@ class PreparedSegment(NamedTuple):
 
 
 def prepare_segment(
-    directory: Path, disk: Disk, sequence: int, capacity: int, handle: int | None = None
+    directory: Path,
+    disk: Disk,
+    sequence: int,
+    capacity: int,
+    handle: int | None = None,
+    wait_for_space: Callable[[], bool] = bool,
 ) -> PreparedSegment:
     """Create the file of the next segment, fill it with zeros, and sync it and its directory.
 
@@ -46,7 +55,7 @@ def prepare_segment(
     path = prepared_path(directory, sequence)
     if handle is None:
         handle = disk.open(path, "create")
-    write_zeros(disk, handle, 0, capacity)
+    write_zeros(disk, handle, 0, capacity, wait_for_space)
     disk.fsync(handle)
     disk.fsync_dir(directory)
     return PreparedSegment(handle, path, capacity)
@@ -55,8 +64,11 @@ def prepare_segment(
 class SegmentPreparer:
     """Background jobs of one log. busy: a segment was requested and not taken yet."""
 
-    def __init__(self, directory: Path, disk: Disk, on_failed: Callable[[DiskFailed], object]) -> None:
+    def __init__(self, directory: Path, disk: Disk, on_failed: Callable[[DiskFailed], object], stats: WalStats) -> None:
         self.busy = False
+        self.is_closing = False
+        """Set to end all waiting for space."""
+        self._stats = stats
         self._directory = directory
         self._disk = disk
         self._on_failed = on_failed
@@ -109,6 +121,19 @@ class SegmentPreparer:
 
         self.submit(replace)
 
+    def wait_for_space(self) -> bool:
+        """Pause after a write has found the disk full; return whether to try it again. Any thread may call."""
+        self._stats.is_waiting_for_space = True
+        sleep(SPACE_POLL_SECONDS)
+        return not self.is_closing
+
+    def _work_and_wait_for_space(self) -> bool:
+        while not self._jobs.empty():
+            if (job := self._jobs.get()) is None:
+                return False
+            job()
+        return self.wait_for_space()
+
     def stop(self) -> None:
         """Finish the submitted jobs, stop the thread, and remove any unused prepared segment."""
         self._jobs.put(None)
@@ -143,7 +168,10 @@ class SegmentPreparer:
         opened, handle = self._ahead
         assert opened == sequence, "segments are prepared in their order"
         self._ahead = None
-        self._prepared = prepare_segment(self._directory, self._disk, sequence, capacity, handle)
+        self._prepared = prepare_segment(
+            self._directory, self._disk, sequence, capacity, handle, self._work_and_wait_for_space
+        )
+        self._stats.is_waiting_for_space = False
         self._ready.set()
 
     def _run(self) -> None:
@@ -157,7 +185,9 @@ class SegmentPreparer:
                     else DiskFailed("background job", str(self._directory), 0, f"unexpected {error!r}")
                 )
                 self._failure = failure
-                self._on_failed(failure)
+                # A log that closes may not need the segment. If it does, `take` raises the error.
+                if not (self.is_closing and failure.errno in NO_SPACE):
+                    self._on_failed(failure)
                 break
         # Also after an error: the writer may wait for a segment that will not come.
         if self._failure is not None:

@@ -45,12 +45,23 @@ def remove_temporaries(directory: Path, disk: Disk) -> int:
     return len(leftovers)
 
 
-def purge_snapshots(directory: Path, disk: Disk, *, keep: int = 2) -> list[SnapshotFile]:
-    """Remove all but the newest snapshots and return those kept, the newest first. Raises `DiskFailed`."""
+def purge_snapshots(directory: Path, disk: Disk, *, applied_index: int, log_base_index: int, keep: int = 2) -> int:
+    """Remove superseded snapshots; return the index before which the others need no log. Raises `DiskFailed`.
+
+    A snapshot is superseded by ``keep`` newer ones, or by one if the log, which has the entries after
+    ``log_base_index``, does not reach back to it. One beyond ``applied_index`` is yet to be loaded, and does not count.
+    """
     assert keep >= 1, "the last snapshot may be all there is"
-    snapshots = list_snapshots(directory, disk)
-    for snapshot in reversed(snapshots[keep:]):
+    snapshots = [file for file in list_snapshots(directory, disk) if file.last_index <= applied_index]
+    kept = snapshots[:1] + [file for file in snapshots[1:keep] if file.last_index + 1 >= log_base_index]
+    for snapshot in reversed(snapshots[len(kept) :]):
         disk.unlink(snapshot.path)
-    if len(snapshots) > keep:
+    if len(snapshots) > len(kept):
         disk.fsync_dir(directory)
-    return snapshots[:keep]
+    if len(kept) > 1:
+        return kept[-1].last_index + 1
+    if kept and (keep == 1 or kept[0].last_index <= log_base_index):
+        # The entry at this index stays: its term tells recovery whether the later ones belong to the snapshot.
+        return kept[0].last_index
+    # The log from its beginning stands in for a first snapshot that is damaged.
+    return 0

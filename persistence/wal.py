@@ -6,6 +6,7 @@ Guarantees:
 - With fsync `always`, reported means durable. With `interval` it means written, and durable within the interval. With
   `os` it means written, and durable when the kernel flushes it, when a segment is full, or after `close`.
 - After the first disk error `on_failed` is called once, nothing more is reported, and `append` raises.
+- A started log whose next segment does not fit on the disk waits for space instead of failing.
 - The newest record of each kind other than entries survives `purge`, because every segment's header repeats it.
 Leaves to the caller: bounding the appends in flight (the queue here is unbounded), replaying before the first append,
 and rejecting a log that does not reach back to its snapshot. For replaced entries see `persistence.log_reading`.
@@ -74,7 +75,7 @@ class Wal:
         self._failure_lock = Lock()
         self._on_failed: OnFailed = _ignore
         self._commits: GroupCommit | None = None
-        self._preparer = SegmentPreparer(writer.directory, disk, self._fail)
+        self._preparer = SegmentPreparer(writer.directory, disk, self._fail, self.stats)
         self._closed = False
 
     @classmethod
@@ -105,6 +106,7 @@ class Wal:
         self._on_failed = report_failure
         self._writer.take_prepared = self._preparer.take
         self._writer.replace_full = self._preparer.replace
+        self._writer.wait_for_space = self._preparer.wait_for_space
         self._preparer.start(self._writer.segments[-1].sequence + 1)
         self._commits = GroupCommit(self._writer, self._disk, self._preparer, loop, on_durable, self._fail, may_wait)
 
@@ -196,7 +198,7 @@ class Wal:
         """
         if self._closed:
             return
-        self._closed = True
+        self._closed = self._preparer.is_closing = True
         try:
             if self._commits is not None:
                 try:

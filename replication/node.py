@@ -54,6 +54,7 @@ from replication.log_time import LogTime
 from replication.outbox import Outbox
 from replication.ports import CrashPoint, EntryReader, LogStore, NoPeers, StateMachine, Transport
 from replication.replay import Replay
+from replication.retention import KEPT_BYTES, LogRetention
 from replication.waiters import Proposals, Reads, Refusal
 
 __all__ = ["OUTCOME_TIMEOUT_MS", "TICK_MS", "Node", "no_crash"]
@@ -69,8 +70,6 @@ LATE_TICKS_MAX: Final = 2
 """After this many ticks the follower applies anyway, even if its disk has not finished."""
 UNAPPLIED_BYTES_MAX: Final = 256 << 20
 """A follower drops appends while its backlog is larger, so that loading a snapshot does not fill its memory."""
-KEPT_BYTES: Final = 64 << 20
-"""Log kept beyond the snapshots for a peer, up or down, that lags by no more. Its restart then needs no snapshot."""
 
 LEADER = Role.LEADER
 CANDIDATE = Role.CANDIDATE
@@ -146,7 +145,7 @@ class Node:
         self._storage = storage
         self.reader = reader
         self._on_damage = on_damage
-        self._kept_bytes = kept_bytes
+        self._retention = LogRetention(storage.bytes_from, kept_bytes)
         self._large_bytes = large_bytes
         self._outcome_ticks = outcome_timeout_ms // TICK_MS
         self._ticks = 0
@@ -436,16 +435,22 @@ class Node:
         self.raft.transfer(to)
         self._advance()
 
-    def purge(self, before_index: int) -> None:
-        """Purge the log before an index that snapshots cover, except for entries that a slightly lagging peer needs."""
-        for progress in self.raft.progress.values():
-            wanted = progress.match + 1
-            if wanted < before_index and self._storage.bytes_from(wanted) <= self._kept_bytes:
-                before_index = wanted
+    @property
+    def base_index(self) -> int:
+        """The index after which the log has all entries."""
+        return self._log.base_index
+
+    def purge(self, before_index: int, room_bytes: int) -> None:
+        """Purge the log before an index that snapshots cover, except for up to ``room_bytes`` that peers need."""
+        before_index = self._retention.first_needed(self.raft.progress, before_index, room_bytes, self._ticks)
         if before_index > self._purged_before and not self.keeps_log:
             self._purged_before = before_index
             self._storage.purge(before_index)
             self._log.compact(before_index - 1)
+            for progress in self.raft.progress.values():
+                # The snapshot on its way is the newest, so the remaining log may well continue it.
+                if progress.pending_snapshot:
+                    progress.pending_snapshot = self._log.base_index
 
     # -- input from peers and the disk ---------------------------------------------------------------------------------
 
@@ -496,6 +501,8 @@ class Node:
         if self.is_stopped:
             return
         self._catch_up()
+        if not ok:
+            self._retention.transfer_failed(peer)
         self.raft.snapshot_sent(peer, ok)
         self._advance()
 

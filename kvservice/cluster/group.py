@@ -22,6 +22,7 @@ from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.cut_off import CutOffDetector
+from kvservice.cluster.disk_space import DiskSpace
 from kvservice.cluster.feature_level import Levels
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
@@ -43,7 +44,7 @@ from kvservice.snapshots.reload import Reload
 from kvservice.snapshots.scheduler import EVENT_LOOP
 from kvservice.snapshots.taking import Snapshots
 from persistence.data_dir import DataDir
-from persistence.disk import Disk
+from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.portable import boot_clock_ms
 from persistence.wal import Wal
@@ -81,7 +82,7 @@ class RaftGroup:
         self,
         config: Config,
         directory: DataDir,
-        disk: Disk,
+        disk: RealDisk,
         replica: Replica,
         members: Members,
         peers: PeerPlane,
@@ -161,6 +162,18 @@ class RaftGroup:
             self._directory.snapshots, self._disk, config, replica.machine, self.node, opened.wal.stats, self._loop
         )
         self._loader.attach(self.node, self.snapshots)
+        self.snapshots.on_damaged = self._snapshot_useless
+        self.disk_space = DiskSpace(
+            replica,
+            self.node,
+            opened.wal,
+            self.snapshots,
+            self._loader.containment,
+            directory=self._directory.snapshots,
+            disk=self._disk,
+            spawn=self._spawn,
+            broadcast=self._broadcast,
+        )
         seen.snapshots = self.snapshots
         seen.save = self.snapshots.save
         seen.reload = Reload(
@@ -181,6 +194,7 @@ class RaftGroup:
         """Apply what the log holds; see snapshots/replay."""
         assert self.node is not None
         await self._loader.replay()
+        await self.disk_space.measure()
         await self._levels.settle(self.node)
 
     def _start_log(self, opened: Opened) -> None:
@@ -348,6 +362,7 @@ class RaftGroup:
                 # Broadcast at once, so that no peer transfers leadership to a node that has just stopped serving.
                 self._broadcast()
             self.repairs.repair.check()
+            self.disk_space.update()
             self._peers.on_report(peer, digest.report)
 
     def _configuration_changed(self, configuration: Configuration) -> None:

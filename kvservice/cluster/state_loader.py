@@ -48,11 +48,13 @@ class SnapshotTaker(Protocol):
     """Takes this node's own snapshots (snapshots/taking)."""
 
     is_suspended: bool
-    last_index: int
 
     @property
     def in_progress(self) -> bool:
         """Whether one is being written."""
+
+    def loaded(self, index: int) -> None:
+        """Note that the state is that of a snapshot which this process has not taken."""
 
 
 class StateLoader:
@@ -121,7 +123,7 @@ class StateLoader:
         replica = self._replica
         self._node = replica.node = node
         self._snapshots = snapshots
-        snapshots.last_index = replica.machine.index
+        snapshots.loaded(replica.machine.index)
         replica.runner.wall_clock_ms = node.log_time.now_ms
         replica.runner.on_configuration.append(self._configuration_changed)
         replica.runner.on_restore.append(self._restore)
@@ -204,7 +206,7 @@ class StateLoader:
         replica.machine.replace_by(fresh)
         replica.divergence.state_replaced()
         self._snapshots.is_suspended = False
-        self._snapshots.last_index = max(self._snapshots.last_index, snapshot.last_index)
+        self._snapshots.loaded(snapshot.last_index)
         if replica.status.refusal is self._loading:
             replica.status.refusal = replica.divergence.refusal or self._other_refusal()
         node.restored()
@@ -235,7 +237,7 @@ class StateLoader:
         path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
         self._crash_point("repair-received")
         kept = await opening.scheduler.in_thread(self.repair_files.install, path.name, machine.index)
-        self._snapshots.last_index = snapshot.last_index
+        self._snapshots.loaded(snapshot.last_index)
         await recovery.free_keys(machine, opening.scheduler)
         # Replay into a separate state machine, so that clients are not notified of these entries a second time.
         reloaded = ReloadedMachine(self.new_machine())

@@ -136,15 +136,15 @@ class Admitter:
     def _refusal_of_leader(
         self, db: int, spec: CommandSpec, args: Args, *, is_queued: bool = False
     ) -> RedanError | None:
-        """Return why the leader refuses a write, or None: a value would grow too large, or memory is full."""
+        """Return why the leader refuses a write, or None: a value would grow too large, or there is no room."""
         replica = self._replica
         try:
             # A queued command runs at EXEC, when the value may have another length.
             if spec.check_growth is not None and not is_queued:
                 length = partial(length_of, replica.machine, replica.runner.wall_clock_ms(), db)
                 spec.check_growth(args, length, replica.admitted_writes.string_bytes_max)
-            if spec.deny_oom and replica.status.maxmemory and not replica.make_room([args], 0):
-                return OutOfMemory()
+            if spec.deny_oom and replica.status.is_room_limited:
+                return replica.refusal_for_room([args])
         except RequestError as refused:
             return refused
         except Exception as defect:
@@ -164,7 +164,7 @@ class Admitter:
     def reserve(self, spec: CommandSpec, args: Args, growth: Growth) -> tuple[CommandSpec, Args]:
         """Reserve memory for a write that need not wait for room. Return the write, or its refusal in its place."""
         replica, admitted = self._replica, self._replica.admitted_writes
-        if replica.router.is_forwarding or not (growth.sizes or (spec.deny_oom and replica.status.maxmemory)):
+        if replica.router.is_forwarding or not (growth.sizes or (spec.deny_oom and replica.status.is_room_limited)):
             return spec, args
         error = admitted.refusal(growth) if spec.deny_oom else None
         if error is None and spec.deny_oom and growth.added_bytes and admitted.is_full:

@@ -29,7 +29,7 @@ from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
+from kvservice.dispatch.leader.admitted_writes import AdmittedWrites, bytes_of
 from kvservice.dispatch.leader.expired_fields import FieldExpiry
 from kvservice.dispatch.leader.expired_keys import ActiveExpiry
 from kvservice.dispatch.leader.expired_leases import LeaseExpiry
@@ -41,7 +41,7 @@ from kvservice.dispatch.scripts.shared_calls import SharedCalls
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
 from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.errors import ShuttingDown
+from kvservice.errors import OutOfMemory, ShuttingDown
 from kvservice.node.starting import StartingNode
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
@@ -58,6 +58,7 @@ from replication.node import Node
 
 CATCH_UP_RETRY_SECONDS: Final = 0.05
 CATCH_UP_TRIES_MAX: Final = 6
+NO_DISK_SPACE: Final = "command not allowed when there is no disk space on {}; delete keys or enlarge the volume"
 
 
 class ConnectionsPort(Protocol):
@@ -230,9 +231,25 @@ class Replica:
             rest = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self.router.enqueue(rest, b"")
 
+    def refusal_for_room(self, commands: Sequence[Args] = (), size_bytes: int = 0) -> OutOfMemory | None:
+        """Return why the disks or the memory have no room for writes that add data, given as commands or as a size."""
+        if self.this_node.disk.is_limited and (error := self.refusal_for_disk(size_bytes or bytes_of(commands))):
+            return error
+        return OutOfMemory() if self.status.maxmemory and not self.make_room(commands, size_bytes) else None
+
+    def refusal_for_disk(self, size_bytes: int = 0) -> OutOfMemory | None:
+        """Return why the disks have no room for so much more data, after the writes that are admitted already."""
+        disk = self.this_node.disk
+        full = disk.writes_refused_for
+        if not full and disk.appended_bytes_max is not None:
+            size_bytes += max(self.status.node.bytes_pending, self.admitted_writes.size_bytes)
+            if self.this_node.wal_stats.appended_bytes + size_bytes > disk.appended_bytes_max:
+                full = (self.config.name,)
+        return OutOfMemory(NO_DISK_SPACE.format(", ".join(full))) if full else None
+
     def reserve(self, size_bytes: int) -> bool:
         """Reserve memory for fast-path writes that are enqueued next; False if each must be checked alone. Hot path."""
-        if self.admitted_writes.is_full or not self.make_room((), size_bytes):
+        if self.admitted_writes.is_full or self.refusal_for_room((), size_bytes):
             return False
         self.admitted_writes.reserve(self.router.open_batch(), size_bytes)
         return True
@@ -290,7 +307,7 @@ class Replica:
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config = self.config
-        self._update_maxmemory()
+        self.update_limits()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
         self.forwarder.reports_uses = config.maxmemory_policy.endswith(("-lru", "-lfu"))
@@ -299,13 +316,16 @@ class Replica:
         self.runner.meter.set_thresholds(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 
     def _leader_changed(self) -> None:
-        self._update_maxmemory()
+        self.update_limits()
         self.admitted_writes.clear()
         for listener in [*self.status.on_leader_change]:
             listener()
 
-    def _update_maxmemory(self) -> None:
-        self.status.maxmemory = 0 if self.router.is_forwarding else self.config.maxmemory
+    def update_limits(self) -> None:
+        """Set the limits that this node enforces, after a change of the leader, the settings or the disks."""
+        status, is_forwarding = self.status, self.router.is_forwarding
+        status.maxmemory = 0 if is_forwarding else self.config.maxmemory
+        status.is_room_limited = not is_forwarding and (status.maxmemory > 0 or self.this_node.disk.is_limited)
 
     def _entry_paused(self) -> None:
         """Hold commands while a long entry is half applied, and send the replies that it has produced so far."""

@@ -23,6 +23,7 @@ class ReplicaStatus:
     __slots__ = (
         "hard_state_at_start",
         "is_cut_off",
+        "is_room_limited",
         "last_index_at_start",
         "maxmemory",
         "node",
@@ -41,6 +42,8 @@ class ReplicaStatus:
         """The error that data commands get now, as while the node loads or shuts down; None while it serves."""
         self.maxmemory = 0
         """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
+        self.is_room_limited = False
+        """Whether this node must ask ``Replica.refusal_for_room`` before it admits a write that adds data."""
         self.on_leader_change: list[Callable[[], None]] = []
         """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose.
 

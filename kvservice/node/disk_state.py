@@ -18,3 +18,10 @@ class DiskState:
     """The members because of whose full disks the leader refuses writes that add data; empty while it takes them."""
     needed_bytes: int = 0
     """The free space below which this node's disk is full."""
+    appended_bytes_max: int | None = None
+    """How far writes that add data may take the log's ``appended_bytes``; None while there is ample room."""
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether a write may have to be refused."""
+        return self.appended_bytes_max is not None or bool(self.writes_refused_for)

@@ -98,6 +98,8 @@ class ThisNode:
         Raises RequestError during another reload, or while a snapshot is being written.
         """
         self.shutdown: Callable[[], None] = lambda: None
+        self.must_save_at_shutdown = False
+        """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         """Begins a graceful shutdown."""
         self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""

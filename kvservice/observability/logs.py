@@ -114,8 +114,11 @@ class Event(StrEnum):
         "log_tail_cut",
         "An incomplete last write was discarded. Unless the disk damaged it, it was never acknowledged.",
     )
-    LOG_SEALED = "log_sealed", "The log was closed cleanly; the next start replays nothing."
+    LOG_SEALED = "log_sealed", "The log was closed cleanly."
     DISK_FAILED = "disk_failed", "A write or sync failed. The node exits with code 3."
+    DISK_FULL = "disk_full", "The node needs all its free space for the next snapshot and for deletes."
+    DISK_HAS_ROOM = "disk_has_room", "The disk is no longer full."
+    LOG_WAITS_FOR_SPACE = "log_waits_for_space", "The reserve is used up, and the log cannot grow until space is freed."
     DAMAGE_FOUND = (
         "damage_found",
         "A snapshot or an old part of the log is damaged, and the node uses other data instead. Run `redan verify`.",
@@ -126,6 +129,7 @@ class Event(StrEnum):
     SNAPSHOT_LOADED = "snapshot_loaded", "The node loaded its newest snapshot."
     SNAPSHOT_STARTED = "snapshot_started", "A snapshot is being written."
     SNAPSHOT_FINISHED = "snapshot_finished", "A snapshot is on disk."
+    SNAPSHOT_ABANDONED = "snapshot_abandoned", "A snapshot took too long for a shutdown. The log holds all data."
     SNAPSHOT_FAILED = (
         "snapshot_failed",
         "A snapshot could not be written. The log still holds all data, and the next snapshot is tried when it is due.",
@@ -244,6 +248,7 @@ class Event(StrEnum):
     )
 
     DRAIN_STARTED = "drain_started", "A graceful shutdown has begun."
+    STOP_TIMED_OUT = "stop_timed_out", "The shutdown hung, probably on the disk. The node exits with code 3."
     DRAIN_TIMED_OUT = (
         "drain_timed_out",
         "Commands were still waiting for the disk or the leader at `shutdown_timeout_seconds`.",

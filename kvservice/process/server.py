@@ -4,11 +4,12 @@ Startup: data directory locked → ports bound (from here on clients get LOADING
 cluster founded, joined or re-entered → log opened → snapshot → replay → clients served → ready, once a leader is known.
 Shutdown (SIGTERM, SIGINT, SHUTDOWN): readiness off → ``shutdown_delay_seconds`` → leadership transferred → listeners
 closed → running calls finished → snapshot → log sealed → replies sent → directory unlocked. After the delay, running
-calls and slow readers get ``shutdown_timeout_seconds``.
+calls and slow readers get ``shutdown_timeout_seconds``. The snapshot gets STOP_SNAPSHOT_SECONDS, and a process that
+outlasts the two settings by STOP_SECONDS is ended. SHUTDOWN SAVE lifts both limits.
 
 Guarantees: the exit code is 0 after a clean stop; 1 if a port is unavailable or after an unexpected error; 2 if the
 settings do not match the data or the other nodes; 3 if the data directory is damaged, in use or of another format, or a
-write to it failed. Nothing is acknowledged after a disk error, or after a bug has interrupted the Raft driver.
+write to it failed or hung. Nothing is acknowledged after a disk error, or after a bug has interrupted the Raft driver.
 Leaves to the caller: reading the settings (settings/sources).
 """
 
@@ -19,6 +20,7 @@ import contextlib
 import os
 import random
 import signal
+from collections.abc import Callable
 from time import time_ns
 from typing import Final
 
@@ -55,6 +57,7 @@ from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
 from kvservice.process.planes import Planes
 from kvservice.process.rdb_sender import RdbSender
+from kvservice.process.stop_deadline import STOP_SIGNALS, StopDeadline
 from kvservice.process.user_files import UserFiles
 from kvservice.process.value_limit import ValueLimit
 from kvservice.security.client_tls import client_tls
@@ -63,8 +66,9 @@ from kvservice.shards.shards import Shards
 from kvservice.state_machine.machine import Machine
 from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
-from persistence.disk import SPARE_FILES, Disk, RealDisk
+from persistence.disk import SPARE_FILES, RealDisk
 from persistence.errors import StorageError
+from persistence.reserve import Reserve
 from replication.node import no_crash
 from replication.ports import CrashPoint
 
@@ -73,6 +77,9 @@ EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
 DRAIN_POLL_SECONDS: Final = 0.005
+STOP_SNAPSHOT_SECONDS: Final = 20.0
+STOP_SECONDS: Final = 35.0
+"""For the snapshot and for closing the log. The chart allows 45 s, which leaves some for freeing the memory."""
 
 log = Log("server")
 
@@ -81,8 +88,16 @@ def run(config: Config) -> int:
     """Serve until told to stop; return the exit code."""
     allocator.fix_thresholds()
     configure(node=config.name, level=config.log_level, form=config.log_format)
+    deadline = StopDeadline(
+        lambda: config.shutdown_delay_seconds + config.shutdown_timeout_seconds + STOP_SECONDS, EXIT_STORAGE
+    )
+
+    async def serve() -> int:
+        with deadline.started_by_signals():
+            return await Server(config, deadline.start).serve()
+
     try:
-        return uvloop.run(Server(config).serve(), loop_factory=EventLoop)
+        return uvloop.run(serve(), loop_factory=EventLoop)
     except StorageError as error:
         log.error(Event.DATA_DIRECTORY_REFUSED, error=str(error))
         return EXIT_STORAGE
@@ -98,14 +113,17 @@ def run(config: Config) -> int:
     except OSError as error:
         log.error(Event.LISTEN_FAILED, error=str(error))
         return EXIT_FAILURE
+    finally:
+        deadline.cancel()
 
 
 class Server:
     """Owns the parts of a node, and starts and stops them."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, start_deadline: Callable[[], None] = lambda: None) -> None:
         self.config = config
-        self.disk: Disk = RealDisk(SPARE_FILES)
+        self._start_deadline = start_deadline
+        self.disk = RealDisk(SPARE_FILES)
         self.is_started = False
         self._exit_code = EXIT_CLEAN
         self._is_draining = False
@@ -121,9 +139,10 @@ class Server:
         self._failed = asyncio.Event()
         watch_loop(self.loop, self._broken, lambda: self.connections.fail_node_commands())
         systemd.start_watchdog(self.loop)
-        for number in (signal.SIGTERM, signal.SIGINT):
+        for number in STOP_SIGNALS:
             self.loop.add_signal_handler(number, self._stop.set)
         log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=implementation())
+        self.disk.reserve = Reserve(self.config.data_dir)
         directory, is_unreadable = open_directory(self.config, self.disk)
         gc_policy.suspend()
         self._assemble(directory)
@@ -150,7 +169,7 @@ class Server:
         self.replica = Replica(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
         self.connections = Connections(self.replica)
         self.connections.node_commands.scripts.start()
-        self.replica.this_node.shutdown = self._stop.set
+        self.replica.this_node.shutdown = self._shut_down
         self.replica.this_node.on_config_changed.append(self._config_changed)
         self.listener = Listener(self.connections, loop)
         self.housekeeping = Housekeeping(self.connections, self.listener, loop)
@@ -256,6 +275,7 @@ class Server:
         )
         self.replica.status.on_leader_change.append(switches.check)
         self.housekeeping.each_tick += [
+            self.group.disk_space.tick,
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
@@ -324,6 +344,11 @@ class Server:
 
     # -- stopping ------------------------------------------------------------------------------------------------------
 
+    def _shut_down(self) -> None:
+        if not self.replica.this_node.must_save_at_shutdown:
+            self._start_deadline()
+        self._stop.set()
+
     def _disk_failed(self, error: StorageError) -> None:
         """Stop at once, without acknowledging any pending write."""
         if self._disk_failure is not None:
@@ -340,6 +365,7 @@ class Server:
 
     def _end_at_once(self) -> None:
         self._has_failed = True
+        self._start_deadline()
         self._failed.set()
         self.group.stop()
         for session in list(self.replica.this_node.sessions.values()):
@@ -363,7 +389,10 @@ class Server:
             self.replica.drain()
             await self._finish_pending(deadline_s)
         if not self._has_failed:
-            await self.group.snapshots.save_and_wait()
+            if self.replica.this_node.must_save_at_shutdown:
+                await self.group.snapshots.save_now()
+            else:
+                await self.group.snapshots.save_before_stop(STOP_SNAPSHOT_SECONDS)
         self.replica.this_node.end_waits()
         self.group.stop()
         for session in list(self.replica.this_node.sessions.values()):

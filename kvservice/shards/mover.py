@@ -221,7 +221,7 @@ class Mover:
         if target.databases != len(machine.databases):
             return f"shard {number} has {target.databases} databases, not {len(machine.databases)}"
         if target.room_bytes < size_bytes:
-            return f"shard {number} has no room below its maxmemory"
+            return f"shard {number} has no room below its maxmemory or on its disks"
         return ""
 
     def _give(self, plan: Plan, leaving: bytes, target: Target) -> None:

@@ -25,7 +25,7 @@ from kvservice.simulation.workloads import WORKLOADS
 from replication.core.membership import Configuration
 from replication.core.raft import Settings
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
-from replication.node import KEPT_BYTES
+from replication.retention import KEPT_BYTES
 
 H = TypeVar("H")
 """The type of the machines, which are defined in terms of this module."""
@@ -90,6 +90,8 @@ class Environment(ABC, Generic[H]):
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
         self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
         """Usually 0: logs are short here, so with the real value a lagging node would never need a snapshot."""
+        self.log_room_bytes = KEPT_BYTES if seed % 3 else 0
+        """How much log may be kept for a peer that is catching up. With 0, the disks have no room for that."""
         self.maxmemory = MAXMEMORY if conditions.evicts else 0
         self.weather = random.choice(
             (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))

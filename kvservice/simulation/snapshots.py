@@ -57,6 +57,7 @@ class SimulatedSnapshots:
         self._walk: SnapshotWalk | None = None
         self.is_suspended = False
         """Whether new snapshots are blocked because the keys are about to be replaced."""
+        self._is_trim_due = False
         self.last_index = 0
         """The last index of the newest snapshot that this process has started or found."""
 
@@ -133,7 +134,9 @@ class SimulatedSnapshots:
             return
 
     def take_if_due(self) -> None:
-        """Begin a snapshot if enough was applied since the last one."""
+        """Begin a snapshot if enough was applied since the last one, and delete what a loaded one supersedes."""
+        if self._is_trim_due and not self.is_suspended:
+            self._trim()
         if self._process.machine.index - self.last_index >= self._world.snapshot_every_entries:
             self.take()
 
@@ -170,9 +173,20 @@ class SimulatedSnapshots:
 
     def _written(self, _path: Path) -> None:
         self._world.count("snapshots taken")
-        kept = purge_snapshots(self._directory, self._host.disk, keep=2)
-        if len(kept) >= 2:
-            self._process.node.purge(min(file.last_index for file in kept) + 1)
+        self._trim()
+
+    def loaded(self, index: int) -> None:
+        """Note that the state is that of a snapshot which this process has not taken."""
+        self.last_index = index
+        self._is_trim_due = True
+
+    def _trim(self) -> None:
+        node, applied_index = self._process.node, self._process.machine.index
+        self._is_trim_due = False
+        before_index = purge_snapshots(
+            self._directory, self._host.disk, applied_index=applied_index, log_base_index=node.base_index
+        )
+        node.purge(before_index, self._world.log_room_bytes)
 
     def _failed(self, error: DiskFailed) -> None:
         self._world.trace("%s cannot write a snapshot: %s", self._host.name, error)

@@ -5,7 +5,7 @@ get longer if the log grows so fast that the next snapshot would be due before t
 
 Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
 before it changes). The log is purged only up to the older of the two retained snapshots, so one damaged snapshot loses
-no data.
+no data. A node that is short of space (cluster/disk_space) keeps only the newest, after it has verified it.
 Leaves to the caller: loading (snapshots/replay).
 Reference: Raft thesis, section 5.1.
 """
@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from threading import Lock
 from time import perf_counter, time
 from typing import Final, Protocol
 
@@ -27,11 +28,19 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.disk import Disk
-from persistence.errors import StorageError
-from persistence.snapshot import SnapshotFile, SnapshotMeta, SnapshotWriter, purge_snapshots, remove_temporaries
+from persistence.errors import Damaged, StorageError
+from persistence.snapshot import (
+    SnapshotMeta,
+    SnapshotReader,
+    SnapshotWriter,
+    list_snapshots,
+    purge_snapshots,
+    remove_temporaries,
+)
 from persistence.snapshot_format import FORMAT_VERSION_LEVEL_1
 from persistence.wal import WalStats
 from replication.feature_level import OLDEST_LEVEL
+from replication.retention import KEPT_BYTES
 
 SLICE_SECONDS: Final = 0.001
 FACTOR_MAX: Final = 32
@@ -43,6 +52,8 @@ PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
 POLL_SECONDS: Final = 0.01
 KEPT: Final = 2
+RETRY_SECONDS: Final = 10.0
+"""After a failure, a snapshot that is needed for space starts no sooner than this after the last."""
 
 log = Log("snapshots")
 
@@ -63,8 +74,14 @@ def meta_of(machine: Machine) -> SnapshotMeta:
 class LogOwner(Protocol):
     """Knows which part of the log is still needed (replication/node)."""
 
-    def purge(self, before_index: int) -> None:
-        """Purge the log before an index that snapshots cover, except for entries that are still needed."""
+    keeps_log: bool
+
+    @property
+    def base_index(self) -> int:
+        """The index after which the log has all entries."""
+
+    def purge(self, before_index: int, room_bytes: int) -> None:
+        """Purge the log before an index that snapshots cover, except for up to ``room_bytes`` that peers need."""
 
 
 class Snapshots:
@@ -91,6 +108,21 @@ class Snapshots:
         self._writer: SnapshotWriter | None = None
         self.is_suspended = False
         """Whether new snapshots are blocked because the keys are about to be replaced."""
+        self.keeps_one = False
+        """Whether the disk is too full for a second snapshot. cluster/disk_space sets this and the next two."""
+        self.is_needed_for_space = False
+        self.log_room_bytes = KEPT_BYTES
+        """How much log the disk can hold for peers."""
+        self.on_damaged: Callable[[Path, str], None] = lambda _path, _reason: None
+        """Called if the snapshot that was to be the only one is damaged."""
+        self._verified: Path | None = None
+        self._files_lock = Lock()
+        """Lets one thread at a time delete snapshots."""
+        self._is_trimming = False
+        self._loads = 0
+        """How often the state was replaced."""
+        self._memory_bytes = self.memory_bytes_at_last = machine.memory.used_bytes
+        """The memory of the keys in the running snapshot, and in the newest finished one."""
         self._chunk = b""
         """A chunk that the writer had no room for yet."""
         self._waiting: list[Pending] = []
@@ -142,6 +174,12 @@ class Snapshots:
         """Changes of keys that no snapshot holds."""
         return self._machine.key_changes - self._key_changes_at_last
 
+    def loaded(self, index: int) -> None:
+        """Note that the state is that of a snapshot which this process has not taken."""
+        self.last_index = index
+        self.memory_bytes_at_last = self._machine.memory.used_bytes
+        self._loads += 1
+
     def start_if_due(self) -> None:
         """Start a snapshot if enough log or time has gone by; call about ten times a second, between entries."""
         if self.is_suspended or self._writer is not None or self._machine.index == self.last_index:
@@ -151,7 +189,8 @@ class Snapshots:
         seconds = self._loop.time() - self._last_started
         by_bytes = 0 < config.snapshot_every_bytes <= grown
         by_time = 0 < config.snapshot_every_seconds <= seconds and self.changes_since_last > 0
-        if by_bytes or by_time:
+        for_space = self.is_needed_for_space and (self.last_ok or seconds >= RETRY_SECONDS)
+        if by_bytes or by_time or for_space:
             self._start()
 
     def save(self) -> Pending:
@@ -173,14 +212,23 @@ class Snapshots:
         elif self._writer is None:
             self._start()
 
-    async def save_and_wait(self) -> None:
-        """Take a snapshot now, after the running one if there is one; for a clean stop."""
-        await self._until_idle()
-        while self._machine.is_paused:  # noqa: ASYNC110 - there is no event for the end of an entry
-            await asyncio.sleep(PAUSE_SECONDS)
-        if self.changes_since_last and not self.is_suspended:
-            self._start()
-            await self._until_idle()
+    async def save_before_stop(self, seconds_max: float) -> None:
+        """Finish the running snapshot, or else take one if keys have changed; give it up after ``seconds_max``.
+
+        It only shortens the next start, since the log holds everything. No snapshot can follow one that was given up.
+        """
+        try:
+            async with asyncio.timeout(seconds_max):
+                if self.in_progress:
+                    await self._until_idle()
+                elif self.changes_since_last or self._machine.is_paused:
+                    await self.save_now()
+        except TimeoutError:
+            if self._writer is not None:
+                log.warning(Event.SNAPSHOT_ABANDONED, index=self._index)
+                self._machine.snapshot = self._walk = None
+                self._writer.abort()
+                self._answer(SnapshotFailed("snapshot failed: the node is shutting down"))
 
     async def save_now(self) -> bool:
         """Take a snapshot that starts after this call, even without changes; return whether it was written."""
@@ -206,6 +254,7 @@ class Snapshots:
         self._index = machine.index
         self._changes = machine.changes
         self._key_changes = machine.key_changes
+        self._memory_bytes = machine.memory.used_bytes
         meta = meta_of(machine)
         self._chunk = b""
         self._factor.reset()
@@ -260,15 +309,57 @@ class Snapshots:
         self._chunk = chunk or b""
         return False
 
+    async def trim(self) -> None:
+        """Delete the snapshots and the log that neither this node nor a peer needs any longer."""
+        if self._is_trimming or self.is_suspended:
+            return
+        self._is_trimming, loads = True, self._loads
+        try:
+            # The next snapshot reports an error that lasts.
+            with suppress(StorageError):
+                before_index = await asyncio.to_thread(self._remove_superseded)
+                # A repair may have replaced the snapshots by an older one meanwhile.
+                if loads == self._loads and not self.is_suspended:
+                    self._node.purge(before_index, self.log_room_bytes)
+        finally:
+            self._is_trimming = False
+
+    def _remove_superseded(self) -> int:
+        """Delete snapshots; return the index before which the rest needs no log. Blocks; raises StorageError."""
+        with self._files_lock:
+            index, base_index, keep = self._machine.index, self._node.base_index, KEPT
+            if self.keeps_one and not self._node.keeps_log:
+                files = [file for file in list_snapshots(self._directory, self._disk) if file.last_index <= index]
+                if files and self._is_intact(files[0].path):
+                    index, keep = files[0].last_index, 1
+            else:
+                self._verified = None
+            return purge_snapshots(
+                self._directory, self._disk, applied_index=index, log_base_index=base_index, keep=keep
+            )
+
+    def _is_intact(self, path: Path) -> bool:
+        if path != self._verified:
+            try:
+                with SnapshotReader.open(path, self._disk) as reader:
+                    reader.verify()
+            except Damaged as error:
+                self._loop.call_soon_threadsafe(self.on_damaged, path, str(error))
+                return False
+            # Its writer may have renamed it only just now.
+            self._disk.fsync_dir(self._directory)
+            self._verified = path
+        return True
+
     def _written(self, _path: Path) -> None:
         """Delete older snapshots. Runs in the writer's thread, so that the event loop does not wait for the disk."""
-        kept: list[SnapshotFile] = []
+        before_index = 0
         try:
-            kept = purge_snapshots(self._directory, self._disk, keep=KEPT)
+            before_index = self._remove_superseded()
         except StorageError as error:
-            # The new snapshot is safe, and the next one retries the deletion.
+            # The new snapshot is safe, and the deletion is retried.
             log.error(Event.SNAPSHOT_FAILED, index=self._index, error=str(error))
-        self._loop.call_soon_threadsafe(self._finished, kept)
+        self._loop.call_soon_threadsafe(self._finished, before_index)
 
     def _not_written(self, error: StorageError) -> None:
         """Delete the partial file of a failed snapshot, since the disk may be full. Runs in the writer's thread."""
@@ -276,7 +367,7 @@ class Snapshots:
             remove_temporaries(self._directory, self._disk)
         self._loop.call_soon_threadsafe(self._failed, error)
 
-    def _finished(self, kept: list[SnapshotFile]) -> None:
+    def _finished(self, before_index: int) -> None:
         writer, self._writer = self._writer, None
         assert writer is not None
         self.last_seconds = perf_counter() - self._started
@@ -285,12 +376,12 @@ class Snapshots:
         self.last_index = max(self.last_index, self._index)
         self._changes_at_last = self._changes
         self._key_changes_at_last = self._key_changes
+        self.memory_bytes_at_last, self.is_needed_for_space = self._memory_bytes, False
         self.last_bytes = writer.stats.file_bytes
         self.last_ok = True
         self.taken += 1
         log.info(Event.SNAPSHOT_FINISHED, index=self._index, bytes=self.last_bytes, seconds=round(self.last_seconds, 3))
-        if len(kept) >= KEPT:
-            self._node.purge(min(file.last_index for file in kept) + 1)
+        self._node.purge(before_index, self.log_room_bytes)
         self._answer(None)
 
     def _failed(self, error: StorageError) -> None:

@@ -150,7 +150,7 @@ class Member:
         index, term, _ = machine.applied[-1]
         snapshot = Snapshot(index, term, node.configuration, dict(machine.values), list(machine.applied))
         self.snapshots.append(snapshot)
-        node.purge(index + 1)
+        node.purge(index + 1, self.cluster.kept_bytes)
         return snapshot
 
 

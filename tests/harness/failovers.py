@@ -21,18 +21,16 @@ from typing import Final, NamedTuple
 import grpc
 
 from kvservice.cluster.client import ClusterClient
-from kvservice.process.server import EXIT_STORAGE
 from redan.cluster.v1 import cluster_pb2
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.history import Connection, Load, Lost, Refused, keep
 from tests.harness.links import Links
 from tests.harness.process import POLL_S, TIMEOUT_S
+from tests.harness.small_disk import fill
 
 SMALL: Final = ("--wal-segment-bytes", "64kb", "--snapshot-every-bytes", "64kb")
 """Options that keep the log so short that a node needs a snapshot to catch up after a long downtime."""
 ASK_S: Final = 1.0
-FILLERS: Final = 1000
-"""The maximum number of SETs, of a few kilobytes each, that are sent to make a node run out of disk space."""
 DAMAGED_BYTES: Final = range(4096, 48 * 1024)
 """``damage_log`` waits until the size of the newest log segment is in this range: neither new nor almost full."""
 PROMOTION_S: Final = 0.03
@@ -405,27 +403,12 @@ def _forget(cluster: ClusterProcesses, node: ClusterNode) -> None:
 
 
 def fill_disk(disk: Path) -> Fault:
-    """Return a fault: fill the small disk that holds the leader's data, and write until the leader exits."""
+    """Return a fault: fill the small disk that holds the leader's data, so that it hands over."""
 
     def act(node: ClusterNode) -> Undo:
-        ballast = disk / "ballast"
-        with ballast.open("wb", buffering=0) as file, suppress(OSError):
-            while True:
-                file.write(bytes(4096))
-        connection = Connection(node)
-        with suppress(Lost, Refused):
-            for number in range(FILLERS):
-                connection.ask([b"SET", b"filler", b"%d" % number * 1000])
-        connection.close()
-        assert node.wait() == EXIT_STORAGE
-        return lambda: _start_with_room(node, ballast)
+        return fill(disk).unlink
 
     return act
-
-
-def _start_with_room(node: ClusterNode, ballast: Path) -> None:
-    ballast.unlink()
-    _start(node)
 
 
 def _start(node: ClusterNode) -> None:

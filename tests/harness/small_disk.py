@@ -9,7 +9,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +30,16 @@ def small_disk(folder: Path, size: int = SMALL_DISK_BYTES) -> Iterator[Path]:
         yield folder
     finally:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
+
+
+def fill(disk: Path) -> Path:
+    """Take all free space of a small disk, as another program might; return the file that has it."""
+    assert disk.is_mount()
+    filler = disk / "filler"
+    with filler.open("ab", buffering=0) as file, suppress(OSError):
+        for _ in range(shutil.disk_usage(disk).total // 4096):
+            file.write(bytes(4096))
+    return filler
 
 
 def needs_mount(test: Callable[..., None]) -> Callable[..., None]:

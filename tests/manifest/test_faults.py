@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from kvservice.process.server import EXIT_STORAGE
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import store
-from tests.harness.small_disk import needs_mount, small_disk
+from tests.harness.small_disk import fill, needs_mount, small_disk
 from tests.harness.waiting import until
 from tests.helm.pods import READY_SECONDS_MAX, Pod, PodSet
 
@@ -45,16 +44,12 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
                 store(clients[number % len(clients)], key, acknowledged[key])
 
         write(pods.pods, "before", b"")
-        filler = volume / "filler"
-        # The node writes meanwhile: the room may be gone before all of it is taken.
-        with suppress(OSError), filler.open("wb") as file:
-            room = shutil.disk_usage(volume).free
-            file.write(bytes(room))
-        write(pods.pods[:1], "large", bytes(100_000))
-        wait_for(full, lambda text: "No space left on device" in text, "its disk is not full")
-        wait_for(full, lambda text: f'"exit_code": {EXIT_STORAGE}' in text, "it does not end")
+        filler = fill(volume)
+        wait_for(full, lambda text: "disk_full" in text, "its disk is not full")
+        write(pods.pods[:1], "large", os.urandom(100_000))
+        wait_for(full, lambda text: "log_waits_for_space" in text, "its reserve is not used up")
         write([pods.pods[0], pods.pods[2]], "meanwhile", b"")
-        assert not full.probe("readiness")
+        until(lambda: not full.probe("readiness"), "the pod to leave the Service")
         filler.unlink()
         full.wait_until_ready()
         write(pods.pods, "after", b"")

@@ -13,6 +13,7 @@ from persistence.disk import RealDisk
 from persistence.errors import DiskFailed
 from persistence.segment_preparer import SegmentPreparer
 from persistence.wal import Wal
+from persistence.wal_stats import WalStats
 from tests.harness.disk import FaultyDisk
 from tests.persistence.logs import DIRECTORY, SALT, SMALL
 
@@ -73,7 +74,7 @@ def prepared_after(failures: int) -> FaultyDisk:
     disk.make_dirs(DIRECTORY)
     for nth in range(1, failures + 1):
         disk.fail("create", nth, EMFILE)
-    preparer = SegmentPreparer(DIRECTORY, disk, lambda _error: None)
+    preparer = SegmentPreparer(DIRECTORY, disk, lambda _error: None, WalStats())
     preparer.start(2)
     try:
         assert preparer.take(2, 64 * 1024).capacity == 64 * 1024

@@ -258,10 +258,26 @@ def three_snapshots() -> FaultyDisk:
 
 def test_the_newest_two_are_kept_and_foreign_files_are_left_alone() -> None:
     disk = three_snapshots()
-    kept = purge_snapshots(DIRECTORY, disk)
-    assert [file.last_index for file in kept] == [30, 20]
+    assert purge_snapshots(DIRECTORY, disk, applied_index=30, log_base_index=10) == 21
     assert [file.last_index for file in list_snapshots(DIRECTORY, disk.after_power_cut())] == [30, 20]
     assert disk.content(DIRECTORY / "notes.snap") == b"foreign"
+
+
+@pytest.mark.parametrize(
+    ("applied_index", "log_base_index", "keep", "left", "before_index"),
+    [
+        pytest.param(30, 30, 2, [30], 30, id="the log was restarted after a received one"),
+        pytest.param(25, 10, 1, [30, 20], 20, id="the newest is not loaded yet"),
+        pytest.param(30, 21, 2, [30, 20], 21, id="the log begins right after the older one"),
+        pytest.param(10, 0, 2, [30, 20, 10], 0, id="the whole log stands in for the first"),
+    ],
+)
+def test_only_superseded_snapshots_are_removed(
+    applied_index: int, log_base_index: int, keep: int, left: list[int], before_index: int
+) -> None:
+    disk = three_snapshots()
+    found = purge_snapshots(DIRECTORY, disk, applied_index=applied_index, log_base_index=log_base_index, keep=keep)
+    assert ([file.last_index for file in list_snapshots(DIRECTORY, disk)], found) == (left, before_index)
 
 
 def harm(disk: FaultyDisk, last_index: int) -> None:

@@ -14,7 +14,7 @@ from persistence.log_writer import FsyncMode, WalOptions
 from persistence.record import CONTROL_KIND_MIN, WalRecord, decode_records
 from persistence.segment import FrameReader, list_segments, read_header
 from persistence.segment_preparer import SegmentPreparer
-from persistence.wal import Wal
+from persistence.wal import Wal, WalStats
 from tests.harness.disk import FaultyDisk
 from tests.harness.waiting import until
 from tests.persistence.logs import (
@@ -182,7 +182,7 @@ def test_a_failed_call_is_reported_once_and_nothing_is_reported_durable_ever_aft
     assert str(errno) in wal.stats.last_error
 
 
-def test_a_disk_that_fills_up_while_the_next_segment_is_prepared_stops_the_log(
+def test_a_sync_of_the_next_segment_that_finds_the_disk_full_stops_the_log(
     started: Callable[..., tuple[FaultyDisk, Wal]], reports: Reports
 ) -> None:
     disk, wal = started(SMALL._replace(idle_mark_ms=60_000))
@@ -327,7 +327,7 @@ def test_a_segment_requested_after_the_background_thread_failed_is_an_error_and_
     failures: list[DiskFailed] = []
     disk = FaultyDisk()
     disk.make_dirs(DIRECTORY)
-    preparer = SegmentPreparer(DIRECTORY, disk, failures.append)
+    preparer = SegmentPreparer(DIRECTORY, disk, failures.append, WalStats())
     preparer.start(2)
     preparer.submit(lambda: disk.unlink(DIRECTORY / "none"))
     until(lambda: bool(failures))
@@ -356,3 +356,50 @@ def test_what_becomes_durable_after_the_failure_was_reported_is_not_reported(rep
     released.set()
     reports.close(wal)
     assert reports.tokens == []
+
+
+class FillingDisk(FaultyDisk):
+    """Once it is full, no file grows until another is removed."""
+
+    is_full = False
+
+    def pwritev(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
+        if self.is_full and offset >= self.size(handle):
+            raise DiskFailed("pwrite", "a test's disk", ENOSPC)
+        super().pwritev(handle, buffers, offset)
+
+    def unlink(self, path: Path) -> None:
+        super().unlink(path)
+        self.is_full = False
+
+
+def log_on_a_full_disk(reports: Reports) -> Wal:
+    """Return a started log with three entries in two segments."""
+    disk = FillingDisk()
+    wal, _ = Wal.open(DIRECTORY, disk, SMALL, salt=SALT)
+    for index in (1, 2, 3):
+        wal.append([entry(index, 25_000)], index)
+        wal.write_queued()
+    disk.is_full = True
+    reports.start(wal)
+    return wal
+
+
+def test_a_log_on_a_full_disk_waits_and_goes_on_after_a_purge(reports: Reports) -> None:
+    wal = log_on_a_full_disk(reports)
+    reports.append(wal, [entry(4, 50_000)], 4)
+    until(lambda: wal.stats.is_waiting_for_space)
+    assert reports.tokens == []
+    wal.purge(3)
+    reports.wait_for_token(4)
+    assert [record.index for record in wal.records()] == [3, 4]
+    reports.close(wal)
+    assert (reports.failures, wal.stats.is_waiting_for_space) == ([], False)
+
+
+def test_a_log_closes_cleanly_while_it_waits_for_a_segment_that_it_does_not_need_yet(reports: Reports) -> None:
+    wal = log_on_a_full_disk(reports)
+    reports.append(wal, [entry(4)], 4)
+    until(lambda: wal.stats.is_waiting_for_space)
+    reports.close(wal)
+    assert (reports.tokens, wal.stats.last_error) == ([4], "")

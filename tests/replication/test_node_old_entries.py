@@ -14,7 +14,10 @@ from replication.core.messages import (
     InstallSnapshot,
     VoteReply,
 )
+from replication.retention import STUCK_TICKS
 from tests.replication.node_bench import THREE, Bench, HeldReader, append, entry, forget
+
+ROOM_BYTES = 1 << 30
 
 # -- entries of earlier runs -------------------------------------------------------------------------------------------
 
@@ -184,8 +187,7 @@ def test_entries_that_cannot_be_read_turn_into_a_snapshot_and_are_reported() -> 
 
 def test_entries_that_were_purged_meanwhile_are_no_damage() -> None:
     bench = leader_with_old_entries()
-    bench.node._kept_bytes = 0
-    bench.node.purge(5)
+    bench.node.purge(5, 0)
     bench.log.is_unreadable = True
     bench.node._fetched(2, Fetch("n2", 1, 5), Damaged("wal", 0, "gone"))
     assert bench.damage == []
@@ -206,15 +208,59 @@ def test_the_log_is_kept_for_a_peer_that_is_a_little_behind() -> None:
     bench = leader_with_old_entries()
     bench.hear(AppendReply(2, True, 6, 0, 0, 0))
     bench.hear(AppendReply(2, True, 2, 0, 0, 0), sender="n3")
-    bench.node.purge(6)
+    bench.node.purge(6, ROOM_BYTES)
     assert bench.told[-1] == "purge before 3"
-    bench.node.purge(3)
+    bench.node.purge(3, ROOM_BYTES)
     assert bench.told.count("purge before 3") == 1, "what is gone is not purged again"
 
 
-def test_the_log_is_not_kept_for_a_peer_that_is_far_behind() -> None:
+def test_the_log_is_not_kept_for_a_peer_that_is_down_and_far_behind() -> None:
     bench = leader_with_old_entries()
-    bench.node._kept_bytes = 2
-    bench.node.purge(6)
+    bench.node._retention.kept_bytes = 2
+    bench.node.purge(6, ROOM_BYTES)
     assert bench.told[-1] == "purge before 6"
     assert bench.node.raft.log.base_index == 5
+
+
+def leader_with_a_peer_at(index: int) -> Bench:
+    """Return a leader that keeps no log for a peer that is down."""
+    bench = leader_with_old_entries()
+    bench.node._retention.kept_bytes = 0
+    bench.hear(AppendReply(2, True, 6, 0, 0, 0))
+    bench.hear(AppendReply(2, True, index, 0, 0, 0), sender="n3")
+    return bench
+
+
+def base_after_purge(bench: Bench, before_index: int = 6, room_bytes: int = ROOM_BYTES) -> int:
+    bench.node.purge(before_index, room_bytes)
+    return bench.node.base_index
+
+
+def test_the_log_is_kept_for_a_peer_that_responds_as_far_as_the_disk_has_room() -> None:
+    bench = leader_with_a_peer_at(2)
+    assert base_after_purge(bench, room_bytes=bench.log.bytes_from(3)) == 2
+    assert base_after_purge(bench, room_bytes=bench.log.bytes_from(3) - 1) == 5
+
+
+def test_the_log_is_kept_for_a_peer_until_it_stops_making_progress() -> None:
+    bench = leader_with_a_peer_at(2)
+    assert base_after_purge(bench) == 2
+    bench.node._ticks += STUCK_TICKS
+    bench.hear(AppendReply(2, True, 3, 0, 0, 0), sender="n3")
+    assert base_after_purge(bench) == 3
+    bench.node._ticks += STUCK_TICKS
+    assert base_after_purge(bench) == 5
+
+
+def test_the_log_is_kept_during_a_transfer_of_any_length_but_not_for_one_that_failed() -> None:
+    bench = leader_with_a_peer_at(1)
+    progress = bench.node.raft.progress["n3"]
+    progress.become_snapshot(1)
+    for _ in range(2):
+        assert base_after_purge(bench, 4) == 1
+        bench.node._ticks += STUCK_TICKS
+    bench.node.snapshot_sent("n3", ok=False)
+    progress.become_snapshot(1)
+    assert base_after_purge(bench) == 3
+    bench.node.snapshot_sent("n3", ok=True)
+    assert progress.next == 4, "the peer is probed within the log, and is not sent another snapshot"

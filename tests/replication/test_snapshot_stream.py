@@ -105,7 +105,7 @@ async def test_a_purge_in_the_middle_takes_the_name_and_not_the_bytes(tmp_path: 
         await until(lambda: proxy.bytes_relayed > CHUNK_BYTES)
         write_snapshot(n1.directory, n1.disk, index=200, size=1000)
         write_snapshot(n1.directory, n1.disk, index=300, size=1000)
-        purge_snapshots(n1.directory, n1.disk, keep=2)
+        purge_snapshots(n1.directory, n1.disk, applied_index=1 << 60, log_base_index=0)
         assert path not in [snapshot.path for snapshot in list_snapshots(n1.directory, n1.disk)]
         await sending
         assert proxy.connections == 2, "also the second stream sends the purged file"

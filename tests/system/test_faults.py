@@ -1,4 +1,4 @@
-"""A disk that fails, fills up or lies: the node stops with exit code 3 and acknowledges nothing that is not there."""
+"""A disk that fails or lies: the node stops with exit code 3 and acknowledges nothing that is not there."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import redis
 
 from kvservice.process.server import EXIT_STORAGE
 from persistence.disk import RealDisk
@@ -33,42 +32,7 @@ class NodeOnSmallDisk(NodeProcess):
 
 
 @needs_mount
-def test_a_full_disk_stops_the_node_without_acknowledging_what_is_not_there(tmp_path: Path) -> None:
-    with small_disk(tmp_path / "disk") as disk:
-        node = NodeOnSmallDisk(disk, tmp_path, "--wal-segment-bytes", "1mb", "--snapshot-every-seconds", "0")
-        try:
-            node.start()
-            acknowledged = write_until_broken(node)
-            assert node.wait() == EXIT_STORAGE
-            [failure] = [event for event in node.events() if event["event"] == "disk_failed"]
-            assert "No space left on device" in str(failure["error"])
-            assert str(disk) in str(failure["error"])
-            assert acknowledged > 100
-        finally:
-            node.kill()
-        roomy = tmp_path / "roomy"
-        roomy.mkdir()
-        shutil.copytree(disk / "data", roomy / "data")
-    with NodeProcess(roomy) as again, again.client() as client:
-        assert client.dbsize() >= acknowledged
-        assert client.exists(*(f"k{number}" for number in range(acknowledged))) == acknowledged
-
-
-def write_until_broken(node: NodeProcess) -> int:
-    """Write numbered keys one by one; return how many were acknowledged, in order."""
-    acknowledged = 0
-    with node.client() as client:
-        for number in range(100_000):
-            try:
-                client.set(f"k{number}", os.urandom(8000))
-            except (redis.ConnectionError, redis.TimeoutError):
-                return acknowledged
-            acknowledged += 1
-    raise AssertionError("the disk did not fill up")
-
-
-@needs_mount
-def test_a_node_that_finds_its_disk_full_at_the_start_ends_instead_of_waiting(tmp_path: Path) -> None:
+def test_a_new_node_that_finds_its_disk_full_at_the_start_ends_instead_of_waiting(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         filler = disk / "filler"
         filler.write_bytes(bytes(SMALL_DISK_BYTES - 64 * 1024))

@@ -177,7 +177,7 @@ class Transactions:
             and (not session.pending or replica.router.may_write(session))
             and not status.is_log_behind()
             and size_bytes <= replica.config.key_bytes_max
-            and (not status.maxmemory or not shape.spec.deny_oom or replica.reserve(size_bytes))
+            and (not status.is_room_limited or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )
 
     def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:

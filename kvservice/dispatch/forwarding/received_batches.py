@@ -76,7 +76,7 @@ class ReceivedBatches:
         replica = self._replica
         if replica.status.is_log_behind():
             return False
-        if not (replica.status.maxmemory and payload):
+        if not (replica.status.is_room_limited and payload):
             return True
         # Each command but the first follows a line end. Values may contain the same bytes, which only errs upwards.
         size_bytes = len(payload) + (payload.count(b"\r\n*") + 1) * COMMAND_BYTES

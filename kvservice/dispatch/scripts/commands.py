@@ -69,6 +69,8 @@ class Host(Protocol):
     """What the commands of scripts need of the node (dispatch/scripts/host)."""
 
     config: Config
+    disk_refusal: OutOfMemory | None
+    """The error for writes that add data, if what the running batch is short of is disk space."""
 
     def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
         """Return what must learn the database and each command of a session's script; None if nothing must."""
@@ -197,7 +199,7 @@ class ScriptCommands:
         return self.last_error
 
     def _refusal(self, spec: CommandSpec, args: Args) -> RedanError | None:
-        """Return why the script may not run a known command, or None."""
+        """Return why the script may not run a known command, or None. Raise NoRoom."""
         if not spec.arity_min <= len(args) <= spec.arity_max:
             return WRONG_COUNT
         if "noscript" in spec.flags:
@@ -216,8 +218,12 @@ class ScriptCommands:
             return RequestError(f"{name} command is not allowed with BLOCK option from scripts")
         if spec.is_data and (error := self._refusal_of_size(spec, args)) is not None:
             return error
-        if spec.deny_oom and self.is_short_of_memory and not (self.has_written or self._work.allows_oom):
-            return OutOfMemory()
+        if spec.deny_oom and self.is_short_of_memory:
+            if not (self.has_written or self._work.allows_oom):
+                return self._host.disk_refusal or OutOfMemory()
+            # A script may exceed maxmemory, as in Redis. A disk cannot be exceeded, so the script is undone.
+            if self._host.disk_refusal is not None:
+                raise NoRoom(self._host.disk_refusal)
         return None
 
     def _refusal_of_slot(self, spec: CommandSpec, args: Args) -> RedanError | None:

@@ -73,6 +73,7 @@ class ScriptHost:
         self._session = Session(0, "", "", 0.0)
         # A script cannot wait, and WAIT answers at once inside a transaction.
         self._session.transaction = Transaction()
+        self.disk_refusal: OutOfMemory | None = None
         self.config = replica.config
         replica.router.scripts.attach(self)
 
@@ -93,15 +94,17 @@ class ScriptHost:
     # -- for the scheduler and the commands ---------------------------------------------------------------------------
 
     def is_short_of_memory(self) -> bool:
-        """Evict keys if memory is above the limit; return whether writes that need memory must be refused."""
-        return bool(self.config.maxmemory) and not self._replica.make_room((), 0)
+        """Evict keys if memory is above the limit; return whether writes that add data must be refused."""
+        refusal = self._replica.refusal_for_room()
+        self.disk_refusal = refusal and self._replica.refusal_for_disk()
+        return refusal is not None
 
     def check_flags(self, work: Work, *, is_short_of_memory: bool) -> None:
         """Raise RedanError if the flags of a script or function do not let it run here and now."""
         if work.flags and "no-cluster" in work.flags and is_clustered(self._replica.this_node):
             raise RequestError("Can not run script on cluster, 'no-cluster' flag is set.")
         if work.needs_room and is_short_of_memory:
-            raise OutOfMemory(NO_ROOM)
+            raise OutOfMemory(self.disk_refusal.text if self.disk_refusal else NO_ROOM)
 
     @property
     def string_bytes_max(self) -> int:

@@ -274,7 +274,7 @@ class ScriptRuns:
                 several.replies.append(OK)
             elif spec.inside is not None and spec.deny_oom and self.commands.is_short_of_memory:
                 # A Txn with a request id: the flags of its wrapper did not let admission check the memory.
-                several.replies.append(ErrorReply(OutOfMemory()))
+                several.replies.append(ErrorReply(self._host.disk_refusal or OutOfMemory()))
             elif spec.is_script and spec.take_apart is None:
                 self._run_scripts(call, db, spec, [args], several.replies, slot)
             else:

@@ -31,7 +31,7 @@ ERRORS: Final = {
     421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",
     503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. You can retry.",
     504: "UNKNOWN: the write may have been applied. Retry with the same Idempotency-Key.",
-    507: "OOM: maxmemory is reached.",
+    507: "OOM: maxmemory is reached, or the disks are full.",
 }
 SECURITY_SCHEMES: Final = {
     "basic": {"type": "http", "scheme": "basic", "description": "A user and its password."},

@@ -87,6 +87,7 @@ def shutdown(call: ServerCall, args: Args) -> Reply | Pending:
         if len(words) > 1:
             raise RequestError(SYNTAX_ERROR)
         raise RequestError("No shutdown in progress.")
+    call.node.must_save_at_shutdown = b"SAVE" in words
     call.node.shutdown()
     return Pending()
 

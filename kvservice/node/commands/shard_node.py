@@ -25,5 +25,10 @@ def _describe(call: ServerCall, _args: Args) -> Reply:
     # A cache is always full, and makes room by evicting.
     is_bounded = config.maxmemory and not config.maxmemory_policy.startswith("allkeys")
     room_bytes = config.maxmemory - call.node.machine.memory.used_bytes if is_bounded else INT64_MAX
+    disk = call.node.disk
+    if disk.writes_refused_for:
+        room_bytes = -1
+    elif disk.appended_bytes_max is not None:
+        room_bytes = min(room_bytes, disk.appended_bytes_max - call.node.wal_stats.appended_bytes)
     fsync, databases = call.node.weakest_settings()
     return [fsync.encode(), databases, room_bytes]

@@ -199,3 +199,18 @@ def test_a_crash_point_strikes_at_its_count_only(monkeypatch: pytest.MonkeyPatch
 def test_a_server_begins_not_started() -> None:
     server = Server(Config())
     assert server.reasons_not_ready() == ["loading"]
+
+
+@pytest.mark.parametrize(("option", "snapshots"), [(b"", 0), (b"SAVE", 1)])
+async def test_only_shutdown_save_waits_for_its_snapshot_without_a_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: bytes, snapshots: int
+) -> None:
+    monkeypatch.setattr("kvservice.process.server.STOP_SNAPSHOT_SECONDS", 0)
+    # The scan then needs several turns on any machine.
+    monkeypatch.setattr("kvservice.snapshots.taking.SLICE_KEYS", 1)
+    node = LocalServer(tmp_path / "data")
+    _reader, writer = await node.connect()
+    writer.write(b"SET k v\r\nSHUTDOWN %b\r\n" % option)
+    assert await node.ended() == 0
+    assert node.server.group.snapshots.taken == snapshots
+    writer.close()

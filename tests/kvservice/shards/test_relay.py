@@ -479,6 +479,7 @@ def test_a_relayed_read_has_the_read_mode_of_the_client_s_node(cluster: Cluster,
 
 def test_a_full_shard_refuses_only_the_writes_to_its_own_keys(cluster: Cluster) -> None:
     cluster.home.replica.status.maxmemory = 1
+    cluster.home.replica.status.is_room_limited = True
     cluster.home.replica.make_room = lambda *_: False
     assert cluster.client()("SET a 1", "SET b 1") == cluster.client(2)("SET a 1", "SET b 1") == ["OOM", OK]
 

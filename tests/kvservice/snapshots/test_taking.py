@@ -48,9 +48,8 @@ class Bench:
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)
         self.loop = asyncio.get_running_loop()
-        self.snapshots = Snapshots(
-            SNAPSHOTS, self.disk, self.config, self.machine, self.storage, self.wal.stats, self.loop
-        )
+        node = Mock(keeps_log=False, base_index=0, purge=lambda index, _room_bytes: self.storage.purge(index))
+        self.snapshots = Snapshots(SNAPSHOTS, self.disk, self.config, self.machine, node, self.wal.stats, self.loop)
 
     def write(self, *lines: str) -> None:
         """Put one entry into the log and apply it."""
@@ -205,7 +204,7 @@ async def test_entries_without_a_write_are_no_changes_and_make_no_closing_snapsh
     bench = Bench()
     bench.move_time()
     assert bench.snapshots.changes_since_last == 0
-    await bench.snapshots.save_and_wait()
+    await bench.snapshots.save_before_stop(WAIT_SECONDS)
     assert bench.indexes == []
     bench.write("SET k v")
     bench.move_time()
@@ -280,15 +279,46 @@ async def test_one_that_was_received_meanwhile_stays_the_newest() -> None:
     assert (bench.snapshots.taken_index, bench.snapshots.last_index) == (1, 100)
 
 
-async def test_a_clean_stop_waits_for_the_running_snapshot_and_takes_one_of_the_end() -> None:
+async def test_a_stop_writes_one_snapshot_at_most() -> None:
     bench = Bench()
     bench.write("SET k v")
     bench.snapshots.save()
     bench.write("SET k w")
-    await bench.snapshots.save_and_wait()
+    await bench.snapshots.save_before_stop(WAIT_SECONDS)
+    assert bench.indexes == [1]
+    await bench.snapshots.save_before_stop(WAIT_SECONDS)
     assert bench.indexes == [2, 1]
-    await bench.snapshots.save_and_wait()
+    await bench.snapshots.save_before_stop(WAIT_SECONDS)
     assert bench.snapshots.taken == 2, "nothing has changed since"
+
+
+async def test_a_stop_gives_up_a_snapshot_that_takes_too_long(monkeypatch) -> None:
+    monkeypatch.setattr(Snapshots, "_is_finished_by_slice", lambda *_: False)
+    bench, replies = Bench(), []
+    bench.write("SET k v")
+    bench.snapshots.save().then(replies.append)
+    await until(lambda: bench.disk.listdir(SNAPSHOTS))
+    await bench.snapshots.save_before_stop(0)
+    assert b"shutting down" in replies[0].text
+    await until(lambda: not bench.disk.listdir(SNAPSHOTS))
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_node_short_of_space_deletes_the_older_snapshot_only_if_the_newer_is_intact(is_damaged: bool) -> None:
+    bench, reported = Bench(), []
+    bench.snapshots.on_damaged = lambda path, _reason: reported.append(path)
+    for _ in range(2):
+        for _ in range(20):
+            bench.write(f"SET k {'v' * 8000}")
+        await bench.saved()
+    newest = list_snapshots(SNAPSHOTS, bench.disk)[0].path
+    if is_damaged:
+        bench.disk.flip(newest, len(bench.disk.content(newest)) - 10)
+    bench.snapshots.keeps_one = True
+    await bench.snapshots.trim()
+    assert (bench.indexes, reported) == (([40, 20], [newest]) if is_damaged else ([40], []))
+    assert (bench.wal.first_index <= 21) == is_damaged
+    assert (await bench.loaded()).index == bench.indexes[-1]
 
 
 @pytest.mark.parametrize(("call", "errno"), [("pwrite", ENOSPC), ("fsync", EIO), ("rename", EIO), ("create", ENOSPC)])
@@ -337,7 +367,7 @@ async def test_no_snapshot_is_taken_of_keys_that_are_about_to_be_replaced() -> N
     bench.snapshots.is_suspended = True
     await free_keys(bench.machine)
     bench.snapshots.start_if_due()
-    await bench.snapshots.save_and_wait()
+    await bench.snapshots.save_before_stop(WAIT_SECONDS)
     with pytest.raises(RequestError, match="is being loaded"):
         bench.snapshots.save()
     assert bench.indexes == []

@@ -75,6 +75,7 @@ class Node:
         self.exchanger = journal._compiled if is_compiled else None
         host = SimpleNamespace(
             config=Config(),
+            disk_refusal=None,
             observer_for=lambda _session: None,
             prefixes_for=lambda session: prefixes_of(USERS[session.id]),
             string_bytes_max=Config().value_bytes_max,

@@ -1,0 +1,200 @@
+"""Keeps room on the disk for the next snapshot and for deletes, and decides when writes that add data are refused.
+
+Only a new snapshot lets a node delete its log and its old snapshot. So the *room* of a disk is its free space less the
+next snapshot, the reserve (persistence/reserve) and a margin for the writes between two measurements.
+
+- With room for less than two more margins, the node keeps one snapshot instead of two, and takes a new one whenever
+  that frees space.
+- Without room, the disk is *full*. The leader refuses writes that add data if its own disk is full, or if the voters
+  with room are no majority. A minority of full disks stops no client, like any other failure of a minority.
+
+Guarantees: the event loop does not wait for the disk. Only admission depends on a disk, and never what an entry does. A
+member of an earlier version counts as having room.
+Leaves to the caller: calling ``tick`` ten times a second under load, and ``update`` when a peer's status arrives.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from time import monotonic
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from kvservice.cluster.containment import Containment
+from kvservice.dispatch.replica import Replica
+from kvservice.observability.logs import Event, Log
+from kvservice.snapshots.taking import Snapshots
+from persistence.disk import RealDisk
+from persistence.errors import StorageError
+from persistence.reserve import META_BYTES
+from persistence.snapshot_files import TEMPORARY_SUFFIX, list_snapshots
+from persistence.wal import Wal
+from replication.core.quorum import is_granted
+from replication.node import Node
+
+MARGIN_SHARE: Final = 16
+MARGIN_BYTES_MAX: Final = 128 << 20
+"""The margin is a sixteenth of the disk, up to what the largest entry takes in the log and in a snapshot."""
+RESERVE_SHARE: Final = 8
+"""The reserve takes at most an eighth of a small disk."""
+DELETES_SHARE: Final = 16
+"""The reserve has two log segments, and a sixteenth of the data for the names of the keys to delete."""
+AMPLE_BYTES: Final = 2 << 30
+"""With more room, writes are not counted: they cannot use it up before the next measurement."""
+AMPLE_SECONDS: Final = 1.0
+IDLE_SECONDS: Final = 5.0
+"""The intervals between measurements of a disk with ample room, with and without writes."""
+SHRUNK_SHARE: Final = 32
+"""Deleting this fraction of the data is worth a snapshot."""
+
+log = Log("disk")
+
+
+class Usage(NamedTuple):
+    """A measurement of the disk, in bytes."""
+
+    total: int
+    free: int
+    reserved: int
+    reserve_missing: int
+    newest_snapshot: int
+    older_snapshots: int
+    unfinished_snapshot: int
+
+
+class DiskSpace:
+    """Measures the disk of one node, and acts on the result."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node: Node,
+        wal: Wal,
+        snapshots: Snapshots,
+        containment: Containment,
+        *,
+        directory: Path,
+        disk: RealDisk,
+        spawn: Callable[[Coroutine[None, None, None]], None],
+        broadcast: Callable[[], None],
+    ) -> None:
+        # directory: that of the snapshots. broadcast: sends this node's status to its peers.
+        self._replica = replica
+        self._state = replica.this_node.disk
+        self._node = node
+        self._wal = wal
+        self._snapshots = snapshots
+        self._containment = containment
+        self._directory = directory
+        self._disk = disk
+        self._spawn = spawn
+        self._broadcast = broadcast
+        self._is_measuring = self._was_waiting = False
+        self._measured_s = 0.0
+        self._appended_bytes = 0
+        """The log's counter at the last measurement."""
+        replica.status.on_leader_change.append(self.update)
+
+    def tick(self) -> None:
+        """Start a measurement if one is due."""
+        seconds = IDLE_SECONDS if self._appended_bytes == self._wal.stats.appended_bytes else AMPLE_SECONDS
+        is_due = self._state.appended_bytes_max is not None or monotonic() - self._measured_s >= seconds
+        if is_due and not self._is_measuring:
+            self._is_measuring = True
+            self._spawn(self.measure())
+        self.update()
+
+    async def measure(self) -> None:
+        """Measure the disk, and delete what is no longer needed."""
+        self._measured_s, self._appended_bytes = monotonic(), self._wal.stats.appended_bytes
+        snapshots = self._snapshots
+        try:
+            # A file may vanish between the listing and its measurement. The last result then holds until the next.
+            with suppress(OSError, StorageError):
+                newest_index = snapshots.last_index
+                usage = await asyncio.to_thread(self._read_usage)
+                # Some network file systems report no size.
+                if usage.total and newest_index == snapshots.last_index:
+                    self._judge(usage)
+        finally:
+            self._is_measuring = False
+        self._spawn(snapshots.trim())
+
+    def _read_usage(self) -> Usage:
+        """Bring the reserve to its size, and measure. Runs in a thread."""
+        directory, disk, reserve = self._directory, self._disk, self._disk.reserve
+        assert reserve is not None
+        total, _, free = shutil.disk_usage(directory)
+        newest, *older = [file.path.stat().st_size for file in list_snapshots(directory, disk)] or [0]
+        names = [name for name in disk.listdir(directory) if name.endswith(TEMPORARY_SUFFIX)]
+        unfinished = sum((directory / name).stat().st_size for name in names)
+        # The segments of a new log are smaller than the setting.
+        segment = min(self._replica.config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
+        wanted = META_BYTES + min(2 * segment + newest // DELETES_SHARE, total // RESERVE_SHARE)
+        reserve.resize(min(wanted, reserve.size_bytes + free))
+        reserved, free = reserve.size_bytes, shutil.disk_usage(directory).free
+        return Usage(total, free, reserved, wanted - reserved, newest, sum(older), unfinished)
+
+    def _judge(self, usage: Usage) -> None:
+        state, snapshots, wal = self._state, self._snapshots, self._wal
+        used, used_before = self._replica.machine.memory.used_bytes, snapshots.memory_bytes_at_last
+        logged = wal.bytes_from(snapshots.last_index)
+        to_write = next_snapshot_bytes(usage.newest_snapshot, logged, used, used_before)
+        to_write = max(0, to_write - usage.unfinished_snapshot)
+        margin = min(usage.total // MARGIN_SHARE, MARGIN_BYTES_MAX)
+        needed = to_write + usage.reserve_missing + margin
+        # Older snapshots count as room, because they are deleted before their space is needed.
+        room = usage.free + usage.older_snapshots - needed
+        state.needed_bytes = needed
+        # What is written takes space twice: in the log, and in the next snapshot.
+        state.appended_bytes_max = self._appended_bytes + (room + margin) // 2 if room < AMPLE_BYTES else None
+        self._set_full(room <= (margin // 4 if state.is_full else 0), usage.free)
+        if wal.stats.is_waiting_for_space and not self._was_waiting:
+            log.error(Event.LOG_WAITS_FOR_SPACE, directory=str(wal.directory))
+        self._was_waiting = wal.stats.is_waiting_for_space
+
+        # Even a peer that keeps up may need the last two segments.
+        snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
+        snapshots.keeps_one = usage.free - needed < 2 * margin
+        fits = to_write <= usage.free + max(0, usage.reserved - META_BYTES)
+        assert self._disk.reserve is not None
+        self._disk.reserve.is_open_to_snapshots = fits
+        has_full_segment = logged > wal.bytes_from(wal.last_index + 1)
+        has_shrunk = used < used_before - used_before // SHRUNK_SHARE
+        snapshots.is_needed_for_space = room < 2 * margin and fits and (has_full_segment or has_shrunk)
+        self.update()
+
+    def _set_full(self, is_full: bool, free_bytes: int) -> None:
+        if is_full == self._state.is_full:
+            return
+        self._state.is_full = is_full
+        if is_full:
+            log.warning(Event.DISK_FULL, free_bytes=free_bytes, needed_bytes=self._state.needed_bytes)
+        else:
+            log.info(Event.DISK_HAS_ROOM, free_bytes=free_bytes)
+        self._containment.status = replace(self._containment.status, is_disk_full=is_full)
+        self._broadcast()
+
+    def update(self) -> None:
+        """Decide from the members' last statuses whether writes that add data are refused."""
+        containment, configuration = self._containment, self._node.configuration
+        voters = {*configuration.voters, *configuration.outgoing}
+        full = {name for name in voters if (status := containment.status_of(name)) and status.is_disk_full}
+        if full and self._node.leader_id not in full:
+            with_room = set(filter(containment.is_responsive, voters - full))
+            if is_granted(configuration.voters, with_room, configuration.outgoing):
+                full.clear()
+        self._state.writes_refused_for = tuple(sorted(full))
+        self._replica.update_limits()
+
+
+def next_snapshot_bytes(last_bytes: int, logged_bytes: int, memory_bytes: int, memory_bytes_before: int) -> int:
+    """Estimate the size of the next snapshot from the last one, assuming that nothing written since compresses."""
+    # A command like COPY adds more than it logs, and a snapshot holds some state that is not counted as memory.
+    grown = last_bytes + max(logged_bytes, memory_bytes - memory_bytes_before)
+    return min(grown, memory_bytes + max(0, last_bytes - memory_bytes_before))
