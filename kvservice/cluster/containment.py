@@ -62,8 +62,6 @@ class Status(Struct, frozen=True, omit_defaults=True):
     """An operator's request that this node coordinates: the member to repair next, and the trusted member."""
     wants_vote: bool = False
     """Whether this node is a learner that has caught up and asks to be promoted."""
-    is_disk_full: bool = False
-    """Whether this node has no room for more data (cluster/disk_space)."""
 
 
 class Containment:

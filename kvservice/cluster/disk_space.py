@@ -10,7 +10,7 @@ next snapshot, the reserve (persistence/reserve) and a margin for the writes bet
 
 Guarantees: the event loop does not wait for the disk. Only admission depends on a disk, and never what an entry does. A
 member of an earlier version counts as having room.
-Leaves to the caller: calling ``tick`` ten times a second under load, and ``update`` when a peer's status arrives.
+Leaves to the caller: calling ``tick`` ten times a second under load, and ``update`` when a peer's condition arrives.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
-from kvservice.cluster.containment import Containment
+from kvservice.cluster.fitness import Fitness
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.taking import Snapshots
@@ -34,8 +32,6 @@ from persistence.errors import StorageError
 from persistence.reserve import META_BYTES
 from persistence.snapshot_files import TEMPORARY_SUFFIX, list_snapshots
 from persistence.wal import Wal
-from replication.core.quorum import is_granted
-from replication.node import Node
 
 MARGIN_SHARE: Final = 16
 MARGIN_BYTES_MAX: Final = 128 << 20
@@ -73,23 +69,21 @@ class DiskSpace:
     def __init__(
         self,
         replica: Replica,
-        node: Node,
         wal: Wal,
         snapshots: Snapshots,
-        containment: Containment,
+        fitness: Fitness,
         *,
         directory: Path,
         disk: RealDisk,
         spawn: Callable[[Coroutine[None, None, None]], None],
         broadcast: Callable[[], None],
     ) -> None:
-        # directory: that of the snapshots. broadcast: sends this node's status to its peers.
+        # directory: that of the snapshots. broadcast: sends this node's condition to its peers.
         self._replica = replica
         self._state = replica.this_node.disk
-        self._node = node
         self._wal = wal
         self._snapshots = snapshots
-        self._containment = containment
+        self._fitness = fitness
         self._directory = directory
         self._disk = disk
         self._spawn = spawn
@@ -177,19 +171,12 @@ class DiskSpace:
             log.warning(Event.DISK_FULL, free_bytes=free_bytes, needed_bytes=self._state.needed_bytes)
         else:
             log.info(Event.DISK_HAS_ROOM, free_bytes=free_bytes)
-        self._containment.status = replace(self._containment.status, is_disk_full=is_full)
+        self._fitness.set_disk_full(is_full)
         self._broadcast()
 
     def update(self) -> None:
-        """Decide from the members' last statuses whether writes that add data are refused."""
-        containment, configuration = self._containment, self._node.configuration
-        voters = {*configuration.voters, *configuration.outgoing}
-        full = {name for name in voters if (status := containment.status_of(name)) and status.is_disk_full}
-        if full and self._node.leader_id not in full:
-            with_room = set(filter(containment.is_responsive, voters - full))
-            if is_granted(configuration.voters, with_room, configuration.outgoing):
-                full.clear()
-        self._state.writes_refused_for = tuple(sorted(full))
+        """Decide from the members' last conditions whether writes that add data are refused."""
+        self._state.writes_refused_for = self._fitness.full_disks()
         self._replica.update_limits()
 
 

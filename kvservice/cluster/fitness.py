@@ -76,7 +76,6 @@ class Resources(NamedTuple):
     """How long the event loop has been stalled."""
     processor_seconds: float = 0.0
     cores_max: float = 1.0
-    is_disk_full: bool = False
 
 
 def is_far_better(one: Condition, other: Condition) -> bool:
@@ -155,6 +154,20 @@ class Fitness:
             self._replica.forwarder.stop_waiting_for_log()
         self._committed = node.commit_index
 
+    def set_disk_full(self, is_full: bool) -> None:
+        """Change this node's condition at once, because the leader must soon stop sending it more data."""
+        self._own = replace(self._own, is_disk_full=is_full)
+
+    def full_disks(self) -> tuple[str, ...]:
+        """Return the voters with full disks, if the leader is among them or the others are no majority."""
+        raft, voters = self._raft, self._responding_voters()
+        full = {name for name, condition in voters.items() if condition.is_disk_full}
+        # Only the leader knows whether a member responds that sends no condition.
+        unknown = set() if self._node.is_leader else set(raft.peers) - self._peers.keys()
+        if not full or (raft.leader not in full and self._is_majority(voters.keys() - full | unknown)):
+            return ()
+        return tuple(sorted(full))
+
     def _measure(self, resources: Resources) -> Condition:
         now_ms = self._now_ms()
         (before_ms, before), self._measured = self._measured, (now_ms, resources)
@@ -163,7 +176,7 @@ class Fitness:
         used_cores = (resources.processor_seconds - before.processor_seconds) / seconds
         return Condition(
             is_disk_hung=self._node.is_disk_hung,
-            is_disk_full=resources.is_disk_full,
+            is_disk_full=self._own.is_disk_full,
             sync_ms=self._node.recent_sync_ms,
             is_starved=is_starved,
             cores=min(1.0, used_cores if is_starved else resources.cores_max),

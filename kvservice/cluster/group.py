@@ -172,17 +172,6 @@ class RaftGroup:
         )
         self._loader.attach(self.node, self.snapshots)
         self.snapshots.on_damaged = self._snapshot_useless
-        self.disk_space = DiskSpace(
-            replica,
-            self.node,
-            opened.wal,
-            self.snapshots,
-            self._loader.containment,
-            directory=self._directory.snapshots,
-            disk=self._disk,
-            spawn=self._spawn,
-            broadcast=self._broadcast,
-        )
         seen.snapshots = self.snapshots
         seen.save = self.snapshots.save
         seen.reload = Reload(
@@ -195,6 +184,16 @@ class RaftGroup:
         ).start
         log_opened()
         self._attach(self.node)
+        self.disk_space = DiskSpace(
+            replica,
+            opened.wal,
+            self.snapshots,
+            self._fitness,
+            directory=self._directory.snapshots,
+            disk=self._disk,
+            spawn=self._spawn,
+            broadcast=self._broadcast,
+        )
         self._is_quarantined = opened.raft.is_quarantined
         self.node.start()
         self._ticks.start(self.node)
