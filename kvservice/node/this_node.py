@@ -21,6 +21,7 @@ from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
+from kvservice.node.disk_state import DiskState
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
@@ -60,6 +61,7 @@ class ThisNode:
         self.group: GroupPort = StartingGroup(config)
         self.wal_stats = WalStats()
         self.snapshots: SnapshotsPort = StartingSnapshots()
+        self.disk = DiskState()
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
         self.buffers = ClientBuffers(config)
@@ -96,6 +98,8 @@ class ThisNode:
         Raises RequestError during another reload, or while a snapshot is being written.
         """
         self.shutdown: Callable[[], None] = lambda: None
+        self.must_save_at_shutdown = False
+        """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
         """Begins a graceful shutdown."""
         self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
