@@ -188,6 +188,13 @@ class Peers:
         """Raft messages sent so far, including to former peers."""
         return self._messages_sent + sum(link.counts.messages_sent for link in self._tasks)
 
+    def problem_with(self, peer: str, *, is_leader: bool) -> str:
+        """Return the last error of a stream that this node needs to a peer; empty while they are all open."""
+        if (link := self._links.get(peer)) is not None and not link.is_open:
+            return link.problem or "not connected yet"
+        forward_peer, problem = self._forward_problem or ("", "")
+        return problem if is_leader and forward_peer == peer else ""
+
     def address_of(self, peer: str) -> str:
         """Return where a peer is dialed, or an empty text."""
         link = self._links.get(peer)

@@ -313,11 +313,16 @@ class PeerPlane:
         address = self._members.addresses_of(leader).peer if leader else ""
         return raft_pb2.JoinResponse(cluster_id=self._members.cluster_id, leader=leader, leader_address=address)
 
+    @property
+    def snapshot_bytes_received(self) -> int:
+        """How many bytes of snapshots leaders have sent to this node since it started."""
+        return self._receiver.bytes_received if self._receiver is not None else 0
+
     def traffic(self) -> PeerTraffic:
         """Return the counters of replication traffic and the number of bytes queued."""
         links = self.peers.links.values()
         return PeerTraffic(
-            self.servicer.bytes_received + (self._receiver.bytes_received if self._receiver is not None else 0),
+            self.servicer.bytes_received + self.snapshot_bytes_received,
             self.peers.bytes_sent,
             self._snapshots_sent,
             self.servicer.streams + sum(link.is_open for link in links),

@@ -29,7 +29,7 @@ class Pauses:
         self._call_later = call_later
         self.is_paused = False
         """Whether a pause of either kind is in force."""
-        self._is_client_pause = self._is_in_entry = False
+        self.is_client_pause = self._is_in_entry = False
         self._until_ms = 0
         self._writes_only = True
 
@@ -38,7 +38,7 @@ class Pauses:
         if self._is_in_entry and spec.needs_leader and self._runs_here(session, spec):
             return True
         return (
-            self._is_client_pause and spec.is_data and (may_write or not self._writes_only) and session.kind != "remote"
+            self.is_client_pause and spec.is_data and (may_write or not self._writes_only) and session.kind != "remote"
         )
 
     @property
@@ -48,17 +48,17 @@ class Pauses:
 
     def pause(self, until_ms: int, writes_only: bool) -> None:
         """Pause until a wall-clock time in ms."""
-        if self._is_client_pause:
+        if self.is_client_pause:
             until_ms = max(until_ms, self._until_ms)
             writes_only = writes_only and self._writes_only
-        self.is_paused = self._is_client_pause = True
+        self.is_paused = self.is_client_pause = True
         self._until_ms = until_ms
         self._writes_only = writes_only
         self._call_later(max(0, until_ms - time_ns() // 1_000_000) / 1000, self._check)
 
     def unpause(self) -> None:
         """End the pause that a client has asked for."""
-        self._is_client_pause = False
+        self.is_client_pause = False
         self._release_all()
 
     def begin_entry(self) -> None:
@@ -72,11 +72,11 @@ class Pauses:
 
     def _release_all(self) -> None:
         """Release all sessions. If the other kind of pause is still in force, it holds them again."""
-        self.is_paused = self._is_client_pause or self._is_in_entry
+        self.is_paused = self.is_client_pause or self._is_in_entry
         self._holds.release_all(Hold.PAUSE)
 
     def _check(self) -> None:
-        if not self._is_client_pause:
+        if not self.is_client_pause:
             return
         left_ms = self._until_ms - time_ns() // 1_000_000
         if left_ms <= 0:
