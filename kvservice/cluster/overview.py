@@ -18,7 +18,8 @@ from kvservice.cluster.client import PROBE_SECONDS, ClusterClient
 from redan.cluster.v1 import cluster_pb2
 
 ASKED_AT_ONCE: Final = 16
-
+IF_STOPPED: Final = "If a node has stopped,"
+"""Begins the part of an alarm that is wrong for members that answer this client."""
 
 HEADINGS: Final = (
     "NODE",
@@ -163,8 +164,24 @@ def overview(client: ClusterClient, endpoints: Sequence[str]) -> Overview:
     peers = {peer.name: peer for peer in latest.peers} if latest is not None else {}
     verdict = next((state.verdict for state in (latest or first, *states) if state.HasField("verdict")), None)
     seen = Overview(first.cluster_id, latest.node if latest is not None else "", nodes, members, peers, [], verdict)
+    if verdict is not None:
+        correct_advice(verdict, nodes)
     seen.problems.extend(_problems(seen))
     return seen
+
+
+def correct_advice(verdict: cluster_pb2.Verdict, nodes: dict[str, Any]) -> None:
+    """Replace the advice to start members that have answered. Their peers cannot tell a partition from a crash."""
+    for alarm in verdict.alarms:
+        errors, has_advice, _ = alarm.text.rpartition(IF_STOPPED)
+        names = [alarm.node] if alarm.node else list(nodes)
+        # The member_down alarm of an earlier version consists only of such advice.
+        if (has_advice or alarm.kind == "member_down") and all(nodes.get(name) is not None for name in names):
+            alarm.text = f"{errors}{alarm.node or 'Every member'} is running. "
+            alarm.text += "Check the network between the peer ports, the certificates and the cluster secret."
+            alarm.ClearField("commands")
+            if alarm.node:
+                alarm.title = f"{alarm.node} is not responding to its peers"
 
 
 def _state_of(client: ClusterClient, address: str) -> Any:
@@ -178,6 +195,9 @@ def _problems(seen: Overview) -> list[str]:
     found = [f"{name} does not answer" for name, state in seen.nodes.items() if state is None]
     if not seen.leader:
         found.append("no node that answers leads")
+    # No other alarm counts: rolling restarts wait until there is no problem, and may be the remedy for that alarm.
+    if seen.verdict is not None:
+        found += [alarm.title for alarm in seen.verdict.alarms if alarm.kind == "writes_stalled"]
     found += [
         f"{name} has diverged from the leader: see docs/trouble.md"
         for name, peer in seen.peers.items()

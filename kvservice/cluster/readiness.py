@@ -2,7 +2,7 @@
 
 Guarantees: a node is not ready if it knows no leader or lags by more than LAG_ENTRIES_MAX entries. A node that has not
 yet received the leader's commit index counts as lagging. Each reason disappears with its cause.
-Leaves to the caller: checking membership, draining and disk failure.
+Leaves to the caller: checking membership, draining, disk failure, and progress over time (health/progress).
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ LAG_ENTRIES_MAX: Final = 1000
 """Far above the lag of a healthy follower, which is one heartbeat interval's worth: some 40 entries at 400 a second,
 about the highest rate of three nodes on two cores. A follower that was down for three seconds at that rate exceeds it.
 """
+CATCHING_UP: Final = "catching up"
+LOADING_SNAPSHOT: Final = "loading a snapshot"
 AWAITING_PROMOTION: Final = "awaiting promotion"
 """The reason of a learner with ``promote_learners`` (cluster/promotion)."""
 
@@ -30,9 +32,9 @@ def reasons_of(node: Node | None) -> list[str]:
     else:
         lag = node.lag_entries
         if lag is None or lag > LAG_ENTRIES_MAX:
-            reasons.append("catching up")
+            reasons.append(CATCHING_UP)
     if node.raft.is_quarantined:
         reasons.append("quarantined")
     if node.is_restoring:
-        reasons.append("loading a snapshot")
+        reasons.append(LOADING_SNAPSHOT)
     return reasons

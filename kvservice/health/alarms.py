@@ -13,12 +13,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from kvservice.cluster.cluster_meta import recovery_point
+from kvservice.cluster.overview import IF_STOPPED
 from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
 from kvservice.health.answers import Alarm, Level
-from kvservice.health.facts import Facts, MemberFacts
+from kvservice.health.facts import Facts, MemberFacts, running
+from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, SCRIPT
 from kvservice.health.report import Report
-from kvservice.health.speed import slowness_of
+from kvservice.health.speed import ALWAYS_SLOW_MS, slowness_of
 from kvservice.node.info_sample import human_size
 from kvservice.node.shard_summary import ShardsSummary
 
@@ -51,7 +53,12 @@ class Kind(NamedTuple):
 
 KINDS: Final = {
     "no_majority": Kind(2, "the-majority-is-lost", "This node cannot reach a majority of the voters."),
-    "no_leader": Kind(8, "what-you-see", "A majority is reachable, but no leader is elected."),
+    "no_leader": Kind(4, "writes-do-not-commit", "A majority is reachable, but no leader is elected."),
+    "writes_stalled": Kind(0, "writes-do-not-commit", "A majority is reachable, but has committed nothing for 5 s."),
+    "disk_hung": Kind(0, "a-disk-hangs", "A member's disk has not finished a write of the log for 5 s."),
+    "link_down": Kind(0, "a-link-is-down", "For 3 s, a member has not reached another one that is running."),
+    "blocked": Kind(3, "commands-are-blocked", "Commands wait for a busy script, a long command or CLIENT PAUSE."),
+    "member_behind": Kind(0, "a-node-is-not-ready", "A follower is 5 s or more behind the leader."),
     "removed": Kind(8, "a-node-is-not-ready", "This node was removed from the cluster."),
     "member_down": Kind(8, "one-node-is-down", "A member is not responding."),
     "member_not_ready": Kind(60, "a-node-is-not-ready", "A member responds, but is not ready for clients."),
@@ -65,8 +72,8 @@ KINDS: Final = {
     ),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
     "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
-    "client_certificate": Kind(0, "a-certificate-ends", "The certificate for clients expires within 30 days."),
-    "peer_certificate": Kind(0, "a-certificate-ends", "The peer certificate expires within 30 days."),
+    "client_certificate": Kind(0, "a-certificate-ends", "A certificate or CA for clients expires within 30 days."),
+    "peer_certificate": Kind(0, "a-certificate-ends", "A certificate or CA for peers expires within 30 days."),
     "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
     "peer_port_open": Kind(0, "the-peer-port-is-open", "Other machines can join without a cluster secret or TLS."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
@@ -77,9 +84,10 @@ KINDS: Final = {
 SHARD_KINDS: Final = frozenset({"shard_unreachable", "outbox", "plan_stuck"})
 """These exist only in a cluster that is prepared for shards."""
 _CERTIFICATES: Final = {
-    "clients": ("client_certificate", "tls_cert and tls_key"),
-    "peers": ("peer_certificate", "peer_tls_cert and peer_tls_key"),
+    "clients": ("client_certificate", "tls_cert"),
+    "peers": ("peer_certificate", "peer_tls_cert"),
 }
+_UNBLOCK: Final = {CLIENT_PAUSE: "CLIENT UNPAUSE ends the pause", SCRIPT: "SCRIPT KILL or FUNCTION KILL ends it"}
 
 
 class Alarms:
@@ -106,7 +114,10 @@ class Alarms:
 def causes(facts: Facts) -> Iterator[Alarm]:
     """Yield an alarm for every current problem, ignoring delays. ``since`` is 0 unless the facts give the start."""
     if facts.can_judge:
+        yield from _of_outage(facts)
         yield from _of_members(facts)
+        for member in facts.members:
+            yield from _of_progress(member, facts)
         yield from _of_service(facts)
         if facts.shards is not None:
             yield from _of_shards(facts, facts.shards)
@@ -132,27 +143,92 @@ def _for(facts: Facts, commands: Mapping[str, str], name: str) -> list[str]:
     return [commands[facts.supervisor].format(name=name, unit=facts.unit)] if facts.supervisor in commands else []
 
 
-def _of_members(facts: Facts) -> Iterator[Alarm]:
-    may_fail, status = facts.may_fail, f"redan ctl status {facts.ctl_options}"
-    if may_fail < 0:
+def _of_outage(facts: Facts) -> Iterator[Alarm]:
+    status = f"redan ctl status {facts.ctl_options}"
+    if not facts.reaches_majority:
         yield _no_majority(facts)
+    elif facts.is_stalled:
+        text = f"{facts.majority} of {len(facts.voters)} nodes must store each write. "
+        text += "Writes resume by themselves once they do. Do not delete any data."
+        yield _alarm("writes_stalled", "", f"Writes are waiting for {awaited(facts)}", text, status, level="down")
     elif facts.leader is None:
-        text = "A majority is reachable. Check for a one-way network failure, a stalled disk or CPU starvation."
+        text = f"A majority is reachable. Check {awaited(facts)}."
         yield _alarm("no_leader", "", "No leader: writes fail", text, status, level="down")
+
+
+def awaited(facts: Facts) -> str:
+    """Name the nodes and resources that keep a reachable majority from committing or electing."""
+    voters, alive = facts.voters, running(facts.members)
+    suspects = {
+        "the disk of": [voter.name for voter in voters if voter.is_sync_overdue],
+        "the link between": sorted({" and ".join(sorted(link[:2])) for link in facts.broken_links}),
+        "the process or network of": [voter.name for voter in voters if voter.name not in alive],
+        "the CPU of": [name for name, report in facts.reports.items() if report.stall_ms > ALWAYS_SLOW_MS],
+    }
+    if found := [f"{resource} {', '.join(names)}" for resource, names in suspects.items() if names]:
+        return " and ".join(found)
+    # Members of an earlier version do not report what they wait for.
+    lags = facts.reports.get(facts.leader or "", Report()).lags
+    late = [voter for voter in voters if lags.get(voter.name)] or voters
+    return f"the disk or network of {', '.join(voter.name for voter in late)}"
+
+
+def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
+    name, progress = member.name, member.progress
+    if progress.is_disk_hung:
+        text = f"A write of its log has not finished for {progress.sync_age_s} s, so it acknowledges nothing. "
+        text += f"Check the volume and the kernel's log on {name}'s machine. It catches up when the disk answers."
+        commands = _for(facts, START, name) if facts.supervisor == "kubernetes" else ["iostat -x 1 5", "dmesg"]
+        alarm = _alarm("disk_hung", name, f"The disk of {name} hangs", text, *commands)
+        yield replace(alarm, since=int(facts.now_s - progress.sync_age_s))
+    elif progress.lag_s >= LAG_SECONDS_MAX and facts.leader not in (None, name):
+        text = f"It is {progress.lag_s} s behind, and its clients wait as long. "
+        text += f"Unless it has just started, check {_bottleneck(member)}."
+        yield _alarm("member_behind", name, f"{name} is far behind the leader", text)
+    if links := [link for link in facts.broken_links if link.source == name]:
+        title = f"{name} cannot reach {' and '.join(link.target for link in links)}"
+        text = "".join(f"{link.target} is running, but: {link.error}. " for link in links)
+        text += "Check the network between their peer ports in both directions, their certificates and their secrets."
+        yield _alarm("link_down", name, title, text)
+    if cause := progress.blocked_by:
+        text = f"On {name}, {_UNBLOCK.get(cause, 'SLOWLOG GET shows it once it has ended')}."
+        level: Level = "attention" if cause == CLIENT_PAUSE else "down"
+        yield _alarm("blocked", name, f"{name} is blocked by {cause}", text, level=level)
+
+
+def _bottleneck(member: MemberFacts) -> str:
+    report = member.report or Report()
+    if max(report.stall_ms, report.sync_ms) <= ALWAYS_SLOW_MS:
+        return "its link from the leader, and the rate of writes"
+    return "its disk" if report.sync_ms > 2 * report.stall_ms else "its CPU"
+
+
+def _link_errors(facts: Facts, names: list[str]) -> str:
+    errors = facts.own.progress.link_errors
+    return "".join(f"{facts.node} cannot reach {name}: {errors[name]}. " for name in names if name in errors)
+
+
+def _member_down(member: MemberFacts, facts: Facts) -> Alarm:
+    name = member.name
+    text, commands = _link_errors(facts, [name]), _for(facts, START, name)
+    if facts.supervisor == "kubernetes":
+        text += f"{IF_STOPPED} check why its pod is not running. It will catch up when it is back."
+    else:
+        text += (
+            f"{IF_STOPPED} start it with the same settings and data on {name}'s machine, and it will catch up. "
+            "If that machine is permanently lost, remove the member and add a new one."
+        )
+        commands.append(f"redan ctl remove {name} {facts.ctl_options}")
+    alarm = _alarm("member_down", name, f"{name} is not responding", text, *commands)
+    return replace(alarm, since=int(facts.now_s - member.silent_s))
+
+
+def _of_members(facts: Facts) -> Iterator[Alarm]:
+    alive, status = running(facts.members), f"redan ctl status {facts.ctl_options}"
     for member in facts.members:
         name = member.name
-        if not member.is_up and may_fail >= 0:
-            text, commands = "The other nodes are still serving. ", _for(facts, START, name)
-            if facts.supervisor == "kubernetes":
-                text += "Check why its pod is not running. It will catch up when it is back."
-            else:
-                text += (
-                    f"On {name}'s machine, start it with the same settings and data, and it will catch up. "
-                    "If that machine is permanently lost, remove the member and add a new one."
-                )
-                commands.append(f"redan ctl remove {name} {facts.ctl_options}")
-            alarm = _alarm("member_down", name, f"{name} is not responding", text, *commands)
-            yield replace(alarm, since=int(facts.now_s - member.silent_s))
+        if name not in alive and facts.reaches_majority:
+            yield _member_down(member, facts)
         elif _is_waiting_learner(member) and facts.leader is not None:
             yield _learner_waiting(member, facts)
         elif member.not_ready and facts.leader is not None and name not in facts.diverged:
@@ -195,12 +271,15 @@ def _diverged(name: str, facts: Facts) -> Alarm:
 
 def _no_majority(facts: Facts) -> Alarm:
     gone = [voter.name for voter in facts.voters if not voter.is_up]
-    missing = -facts.may_fail
+    missing = facts.majority - len(facts.reachable_voters)
     text = f"{facts.majority} of {len(facts.voters)} nodes are needed. "
     if not facts.has_lost_majority:
         which = " or ".join(gone) if missing == 1 else f"{missing} of {', '.join(gone)}"
-        text += f"Start {which}, each on its own machine and with its existing data. Do not delete any data. "
-        text += f"If they are already running, {facts.node} cannot reach them."
+        text += _link_errors(facts, gone)
+        text += (
+            f"{IF_STOPPED} start {which}, each on its own machine and with its existing data. Do not delete any data. "
+        )
+        text += "Otherwise check the network."
         commands = _for(facts, START, " ".join(gone))
     else:
         if len(facts.voters) == 1:
@@ -261,8 +340,8 @@ def _of_memory(facts: Facts) -> Alarm | None:
     if not limit or used < MEMORY_SHARE * limit:
         return None
     text = (
-        f"{human_size(used)} of {human_size(limit)} are used (policy {report.policy}). Delete keys, set a TTL on more "
-        "of them, or raise maxmemory if the machines have enough memory."
+        f"{human_size(used)} of {human_size(limit)} are used on {facts.leader or facts.node} (policy {report.policy}). "
+        "Delete keys, set a TTL on more of them, or raise maxmemory if the machines have enough memory."
     )
     command = f"redis-cli {facts.cli_options} CONFIG SET maxmemory {(max(used, limit) * 5 // 4 >> 20) + 1}mb"
     if facts.recent.refused:
@@ -296,11 +375,13 @@ def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
     for purpose, end_s in report.certificate_ends.items():
         left_s = end_s - facts.now_s
         if purpose in _CERTIFICATES and left_s < CERTIFICATE_SECONDS:
-            kind, settings = _CERTIFICATES[purpose]
-            title = f"The certificate of {name} for {purpose} " + (
+            kind, own_setting = _CERTIFICATES[purpose]
+            setting = report.certificate_settings.get(purpose, own_setting)
+            title = f"{'The certificate' if setting == own_setting else 'A CA'} of {name} for {purpose} " + (
                 f"expires in {_span(left_s)}" if left_s > 0 else "has expired"
             )
-            text = f"Once it has expired, new connections fail. Replace the {settings} files; no restart is needed."
+            text = f"Once it has expired, new connections that depend on it fail. Replace it in the {setting} file, "
+            text += "in which every certificate counts. No restart is needed."
             yield _alarm(kind, name, title, text, level="attention" if left_s > 0 else "down")
 
 

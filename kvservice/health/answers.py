@@ -48,6 +48,8 @@ class MemberState(Struct, frozen=True):
     """Seconds since it last responded; 0 while it is up."""
     disk_free_bytes: int | None
     disk_bytes: int | None
+    lag_s: int | None
+    """For how many seconds it has known of a committed entry that it has not applied."""
 
 
 class Alarm(Struct, frozen=True):
@@ -88,7 +90,7 @@ class ClusterState(Struct, frozen=True):
     """A sentence that says whether commands are slow."""
     majority: int
     may_fail: int
-    """Voters that may fail before the majority is lost; negative when it is lost."""
+    """Voters that may fail before the majority is lost; negative when it is lost or cannot commit."""
     leader: str | None
     term: int
     members: list[MemberState]

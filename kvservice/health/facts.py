@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
-from typing import Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from kvservice.health.report import Report
+from kvservice.cluster.readiness import CATCHING_UP, LOADING_SNAPSHOT
+from kvservice.health.report import NOT_WAITING, Progress, Report
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
 from kvservice.node.shard_summary import ShardsSummary
 
 Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
+
+SLOW_SYNC_SECONDS: Final = 2
+"""The longest sync that counts as slow but working."""
+_NOT_ACKNOWLEDGING: Final = frozenset({"no leader", CATCHING_UP, LOADING_SNAPSHOT})
 
 
 def supervisor_of(name: str, environment: Mapping[str, str]) -> Supervisor:
@@ -42,6 +48,30 @@ class MemberFacts(Struct, frozen=True):
         """The reasons that the member has reported for not being ready."""
         return self.report.not_ready if self.report is not None else []
 
+    @property
+    def progress(self) -> Progress:
+        """What the member has reported that it waits for."""
+        return self.report.progress if self.report is not None else NOT_WAITING
+
+    @property
+    def is_sync_overdue(self) -> bool:
+        """Whether its disk hangs, or may by now: its report can be a second old."""
+        return self.progress.sync_age_s > SLOW_SYNC_SECONDS
+
+
+class BrokenLink(NamedTuple):
+    """The member ``source`` cannot reach the member ``target``, although that is running."""
+
+    source: str
+    target: str
+    error: str
+
+
+def running(members: list[MemberFacts]) -> set[str]:
+    """Return the names of the members that this node, or any that reports to it, is in contact with."""
+    heard = {name for member in members if member.report is not None for name in member.report.hears or ()}
+    return {member.name for member in members if member.is_up or member.name in heard}
+
 
 class Facts(Struct, frozen=True):
     """The state of the cluster, as seen by the node `node`."""
@@ -66,6 +96,8 @@ class Facts(Struct, frozen=True):
     shards: ShardsSummary | None = None
     moved_s: float = 0.0
     """When this node last saw the plan of the shards change, or a slot move."""
+    broken_links: list[BrokenLink] = []
+    """Only those that have lasted for some seconds (health/roster)."""
 
     @property
     def can_judge(self) -> bool:
@@ -88,14 +120,51 @@ class Facts(Struct, frozen=True):
         return len(self.voters) // 2 + 1
 
     @property
+    def reachable_voters(self) -> list[MemberFacts]:
+        """The voters that are up and may vote."""
+        return [voter for voter in self.voters if voter.is_up and "quarantined" not in voter.not_ready]
+
+    @property
+    def reaches_majority(self) -> bool:
+        """Whether a majority is up. That is so while there is a leader, because one without a majority steps down."""
+        return self.leader is not None or len(self.reachable_voters) >= self.majority
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a majority is up, but cannot commit."""
+        if any(member.progress.is_stalled for member in self.members if member.name == self.leader):
+            return True
+        # There may be no leader to say so, or one of an earlier version.
+        voters = self.reachable_voters
+        return sum(not voter.progress.is_disk_hung for voter in voters) < self.majority <= len(voters)
+
+    @property
     def may_fail(self) -> int:
-        """How many more voters may fail; negative without a majority."""
-        able = [voter for voter in self.voters if voter.is_up and "quarantined" not in voter.not_ready]
-        if self.leader is None:
-            return len(able) - self.majority
-        # A voter that is cut off from the leader acknowledges nothing, so it does not count. The result cannot be
-        # negative, because a leader without a majority steps down.
-        return max(0, sum("no leader" not in voter.not_ready for voter in able) - self.majority)
+        """How many more voters may fail; negative if no majority is able to commit."""
+        able = [voter for voter in self.reachable_voters if not voter.progress.is_disk_hung]
+        if self.is_stalled or not self.reaches_majority:
+            return min(-1, len(able) - self.majority)
+        names = {voter.name for voter in able if self.leader is None or _NOT_ACKNOWLEDGING.isdisjoint(voter.not_ready)}
+        # Any voter may have to lead next, so count only voters that all reach each other.
+        while ends := Counter(end for link in self.broken_links if names.issuperset(link[:2]) for end in link[:2]):
+            names.remove(ends.most_common(1)[0][0])
+        return max(0, len(names) - self.majority)
+
+    @property
+    def can_others_serve(self) -> bool:
+        """Whether the other voters can commit without this node, and one of them is ready for clients."""
+        others = [voter for voter in self.reachable_voters if voter.name != self.node and not voter.is_sync_overdue]
+        return len(others) >= self.majority and any(not voter.not_ready for voter in others)
+
+    @property
+    def reasons_to_avoid(self) -> list[str]:
+        """Why clients are better off at another node. A fault that all nodes share is no reason."""
+        reasons = []
+        if self.own.progress.is_disk_hung and self.can_others_serve:
+            reasons.append("disk hung")
+        if self.leader != self.node and any({self.node, self.leader} == set(link[:2]) for link in self.broken_links):
+            reasons.append("cannot reach the leader")
+        return reasons
 
     @property
     def has_lost_majority(self) -> bool:

@@ -1,7 +1,8 @@
 """Collects slow logs, clients and snapshots from all members, on demand (RaftService.Inspect).
 
 Guarantees: a member that does not respond delays the result by at most ASK_SECONDS, and is listed in `not_asked`.
-    Concurrent requests share one call to each member. Text supplied by clients is escaped and truncated.
+    Concurrent requests share one call to each member. A hung disk holds at most one thread. Text supplied by clients is
+    escaped and truncated.
 Leaves to the caller: checking permissions.
 """
 
@@ -15,7 +16,6 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, TypeVar
 
-import aiofiles.os
 import grpc
 from msgspec import DecodeError, msgpack
 
@@ -47,6 +47,7 @@ class Inspection:
         self._disk = disk
         self._calls: dict[tuple[str, str], asyncio.Task[bytes]] = {}
         """Calls in flight, by member and topic."""
+        self._listing: asyncio.Task[bytes] | None = None
         self._topics = peers.servicer.topics
         self._topics.update(activity=self._own_activity, snapshots=self._own_snapshots)
 
@@ -124,11 +125,18 @@ class Inspection:
         return msgpack.encode(Activity(slow, clients, len(node.sessions), []))
 
     async def _own_snapshots(self, _argument: bytes) -> bytes:
+        # A timeout does not end a thread. With one for each request, a hung disk would take the whole pool, which also
+        # reads the console's pages and the certificates for peers.
+        if self._listing is None or self._listing.done():
+            self._listing = asyncio.create_task(asyncio.to_thread(self._list_snapshots))
+        return await asyncio.shield(self._listing)
+
+    def _list_snapshots(self) -> bytes:
         rows, taken = [], self._node.snapshots
-        for file in await asyncio.to_thread(list_snapshots, self._snapshots, self._disk):
+        for file in list_snapshots(self._snapshots, self._disk):
             # The file may have been deleted since it was listed, if a newer snapshot replaced it.
             with suppress(FileNotFoundError):
-                status = await aiofiles.os.stat(file.path)
+                status = file.path.stat()
                 is_last = taken.taken > 0 and taken.last_ok and file.last_index == taken.taken_index
                 took_s = round(taken.last_seconds, 3) if is_last else None
                 rows.append(

@@ -32,7 +32,7 @@ class VitalsMetrics(Collector):
         if facts.can_judge:
             yield GaugeMetricFamily(
                 "redan_cluster_may_fail",
-                "Voters that can fail without an outage; negative without a majority.",
+                "Voters that can fail without an outage; negative if no majority can commit.",
                 facts.may_fail,
             )
             silent = GaugeMetricFamily(
@@ -49,6 +49,20 @@ class VitalsMetrics(Collector):
                 "When a backup was last reported, since the epoch; 0 = never.",
                 facts.backup_s or 0,
             )
+        progress = facts.own.progress
+        yield GaugeMetricFamily(
+            "redan_wal_sync_age_seconds", "For how long the running sync of the log has lasted.", progress.sync_age_s
+        )
+        yield GaugeMetricFamily(
+            "redan_raft_commit_age_seconds",
+            "For how long entries have waited without any commit.",
+            progress.commit_age_s,
+        )
+        yield GaugeMetricFamily(
+            "redan_raft_lag_seconds",
+            "For how long a committed entry has been waiting to be applied here.",
+            progress.lag_s,
+        )
         if (disk := facts.own.disk) is not None:
             yield GaugeMetricFamily("redan_disk_free_bytes", "Free space for the data directory.", disk.free_bytes)
             yield GaugeMetricFamily(
@@ -59,6 +73,6 @@ class VitalsMetrics(Collector):
             )
         yield GaugeMetricFamily(
             "redan_peer_tls_certificate_end_seconds",
-            "Expiry time of the certificate between nodes, since the epoch; 0 = none.",
+            "First expiry of a certificate or CA for peers, since the epoch; 0 = none.",
             facts.own.certificate_ends.get("peers", 0),
         )

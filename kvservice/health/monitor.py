@@ -21,6 +21,8 @@ from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.cluster.readiness import CATCHING_UP
+from kvservice.dispatch.replica import Replica
 from kvservice.health.alarms import Alarms
 from kvservice.health.answers import (
     Activity,
@@ -35,6 +37,7 @@ from kvservice.health.answers import (
 from kvservice.health.events import Events
 from kvservice.health.facts import Facts, MemberFacts, supervisor_of, unit_of
 from kvservice.health.inspection import Inspection
+from kvservice.health.progress import ProgressMeter
 from kvservice.health.report import Report
 from kvservice.health.reporter import Reporter
 from kvservice.health.roster import Roster
@@ -45,7 +48,6 @@ from kvservice.health.traffic import NO_TRAFFIC, growth
 from kvservice.node.cluster_shape import endpoint_of
 from kvservice.node.health import NodeHealth
 from kvservice.node.shard_summary import summary_of
-from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.state_machine.tables.backups import BackupTable
@@ -64,7 +66,7 @@ class Vitals:
 
     def __init__(
         self,
-        node: ThisNode,
+        replica: Replica,
         health: NodeHealth,
         members: Members,
         peers: PeerPlane,
@@ -72,17 +74,18 @@ class Vitals:
         snapshots: Path,
         disk: Disk,
     ) -> None:
-        self._node = node
+        node = self._node = replica.this_node
         self._members = members
         self._supervisor = supervisor_of(members.name, os.environ)
         self._unit = unit_of(os.environ)
-        self._is_peer_up = peers.liveness.is_up
         self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         node.members_settings = self._roster.settings
         node.has_serving_member = self._roster.has_serving_member
         self.repairs: Callable[[], Repairs | None] = lambda: None
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
-        self._reporter = Reporter(node, health, members, lag, snapshots)
+        self._meter = ProgressMeter(replica, members, peers)
+        self._reasons_to_avoid: list[str] = []
+        self._reporter = Reporter(node, health, members, self._meter, lag, snapshots)
         self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
         self._reporter.is_peer_port_open = lambda: peers.is_open
         self._inspection = Inspection(node, members, peers, snapshots, disk)
@@ -129,6 +132,11 @@ class Vitals:
             shards=facts.shards or UNSET,
         )
 
+    def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
+        """Add the reasons that follow from the node's progress to those that follow from its Raft state."""
+        is_behind = self._meter.lag().is_behind and not self._node.consensus.is_leader
+        return (of_raft or [CATCHING_UP] * is_behind) + self._reasons_to_avoid
+
     def history(self) -> History:
         """Return the samples of the last hour."""
         own = self.assess()[0].own
@@ -173,6 +181,7 @@ class Vitals:
             silent_s=int(member.silent_s),
             disk_free_bytes=disk.free_bytes if disk else None,
             disk_bytes=disk.total_bytes if disk else None,
+            lag_s=report.progress.lag_s if report and report.hears is not None else None,
         )
 
     # -- updates ------------------------------------------------------------------------------------------------------
@@ -185,6 +194,7 @@ class Vitals:
             self._samples.add(now_s, growth(self._counted, own.traffic))
             self._counted = own.traffic
         facts = self._facts(own, now_s, is_tls)
+        self._reasons_to_avoid = facts.reasons_to_avoid
         alarms = self._alarms.update(facts)
         self._events.update(facts)
         self._announce(alarms, now_s)
@@ -218,6 +228,7 @@ class Vitals:
             cluster_id=self._members.cluster_id,
             shards=shards,
             moved_s=self._moved_s,
+            broken_links=self._roster.broken_links(members, leader, monotonic()),
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:
@@ -253,9 +264,17 @@ class Vitals:
     def _may_rest(self) -> bool:
         """Return whether the node is idle enough to resend its last report in this tick."""
         node, consensus = self._node, self._node.consensus
-        peers_up = map(self._is_peer_up, self._members.configuration.members)
-        signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *peers_up)
-        self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not self._alarms.is_pending else 0
+        # A node that is stuck looks idle by its counters.
+        progress = self._meter.measure(), self._roster.progress()
+        signs = (
+            node.stats.commands_processed,
+            consensus.applied_index,
+            consensus.leader_id,
+            progress,
+            self._meter.hears(),
+        )
+        is_pending = self._alarms.is_pending or self._roster.broken_since
+        self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not is_pending else 0
         self._signs = signs
         return self._quiet_turns > REST_TURNS and self._quiet_turns % REST_TURNS != 0
 

@@ -6,6 +6,8 @@ Guarantees: it contains no key, client or path. An idle node's report rarely cha
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import DecodeError, Struct, msgpack
 
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
@@ -20,6 +22,27 @@ class DiskSpace(Struct, frozen=True):
     """How much the node will write before it can delete old log segments and snapshots."""
 
 
+class Progress(Struct, frozen=True, omit_defaults=True):
+    """What a node is waiting for. Times are whole seconds, so all fields have their defaults on a healthy node."""
+
+    sync_age_s: int = 0
+    """For how long the log has had a write outstanding without finishing any."""
+    is_disk_hung: bool = False
+    commit_age_s: int = 0
+    """For how long the log has had uncommitted entries without a commit."""
+    is_stalled: bool = False
+    """Whether the node is a leader that refuses writes because nothing commits."""
+    lag_s: int = 0
+    """For how long the node has known of a committed entry that it has not applied."""
+    blocked_by: str = ""
+    """The command for which all others wait: CLIENT PAUSE, a script or a long command."""
+    link_errors: dict[str, str] = {}
+    """The last error of each link that does not work, by the member at its other end."""
+
+
+NOT_WAITING: Final = Progress()
+
+
 class Report(Struct, frozen=True, omit_defaults=True):
     """The status of one node, as reported by that node."""
 
@@ -32,6 +55,9 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The term and index of the last log entry. Set only while the node knows no leader."""
     lags: dict[str, int] = {}
     """Set by the leader only: how many entries each reachable member is behind."""
+    progress: Progress = NOT_WAITING
+    hears: list[str] | None = None
+    """The other members that this node is in contact with; None from a version that does not report its links."""
     differs_from: list[str] = []
     """The members whose state digest differs from this node's."""
     repair_obstacle: str = ""
@@ -51,7 +77,9 @@ class Report(Struct, frozen=True, omit_defaults=True):
     databases: int = 0
     """These two settings decide whether the node's shard may take part in a move."""
     certificate_ends: dict[str, int] = {}
-    """Expiry times in seconds since the epoch, by purpose: clients or peers."""
+    """The earliest expiry of a certificate or CA in seconds since the epoch, by purpose: clients or peers."""
+    certificate_settings: dict[str, str] = {}
+    """The setting that names the file with that certificate, by purpose."""
     rotating: list[str] = []
     """The names of the settings that admit more callers while a credential is being changed."""
     is_peer_port_open: bool = False

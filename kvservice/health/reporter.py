@@ -19,6 +19,7 @@ from typing import Final
 
 from kvservice.cluster.members import Members
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
+from kvservice.health.progress import ProgressMeter
 from kvservice.health.report import DiskSpace, Report
 from kvservice.health.samples import STEP_SECONDS
 from kvservice.health.traffic import NO_TRAFFIC, traffic_of
@@ -27,7 +28,7 @@ from kvservice.node.info_fields import REDAN_VERSION
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
-from kvservice.security.client_tls import end_of
+from kvservice.security.client_tls import Expiry, first_expiry
 from persistence.portable import resident_bytes
 
 DATA_FACTOR: Final = 2
@@ -38,6 +39,7 @@ FILES_SECONDS: Final = 10.0
 NOTABLE_MS: Final = 10
 """Shorter delays are ignored: they explain no slow command, and would keep changing an idle node's report."""
 SLOW_ENTRIES: Final = 16
+PEER_CERTIFICATES: Final = ("peer_tls_cert", "peer_tls_ca", "peer_tls_ca_alternate")
 
 log = Log("vitals")
 
@@ -61,14 +63,17 @@ class Peak:
 class Reporter:
     """Builds the status reports of one node."""
 
-    def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
+    def __init__(
+        self, node: ThisNode, health: NodeHealth, members: Members, meter: ProgressMeter, lag: LoopLag, snapshots: Path
+    ) -> None:
         self.is_peer_port_open: Callable[[], bool] = bool
         self.repair_obstacle: Callable[[], str] = str
         self._disk: DiskSpace | None = None
-        self._certificate_ends: dict[str, int] = {}
+        self._expiries: dict[str, Expiry] = {}
         self._node = node
         self._health = health
         self._members = members
+        self._meter = meter
         self._lag = lag
         self._snapshots = snapshots
         self._files_due_s = 0.0
@@ -91,6 +96,7 @@ class Reporter:
             self._counted, self._traffic = counted, traffic_of(stats)
         names = self._members.configuration.members
         not_ready = list(self._health.reasons_not_ready())
+        expiries = self._expiries.items()
         used_bytes = node.machine.memory.used_bytes
         explained_bytes = stats.startup_bytes + DATA_FACTOR * used_bytes + SPARE_BYTES
         return Report(
@@ -101,6 +107,8 @@ class Reporter:
             not_ready=not_ready,
             last_entry=(node.consensus.last_term, node.consensus.last_index) if "no leader" in not_ready else (0, 0),
             lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
+            progress=self._meter.measure(),
+            hears=self._meter.hears(),
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
             repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
             disk=self._disk,
@@ -113,7 +121,8 @@ class Reporter:
             policy=config.maxmemory_policy,
             fsync=config.fsync,
             databases=config.databases,
-            certificate_ends=self._certificate_ends,
+            certificate_ends={purpose: int(expiry.end_s) for purpose, expiry in expiries},
+            certificate_settings={purpose: expiry.setting for purpose, expiry in expiries},
             rotating=config.rotating,
             is_peer_port_open=self.is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
@@ -153,15 +162,16 @@ class Reporter:
         self._disk = DiskSpace(free, total, snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes)
 
     def _read_certificates(self) -> None:
-        ends = dict(self._certificate_ends)
+        config, expiries = self._node.config, dict(self._expiries)
         if (tls := self._node.client_tls) is not None:
-            ends["clients"] = int(tls.ends_s)
-        if (path := self._node.config.peer_tls_cert) is not None:
+            expiries["clients"] = tls.expiry
+        if paths := {setting: path for setting in PEER_CERTIFICATES if (path := getattr(config, setting))}:
             with suppress(OSError, ValueError):
-                ends["peers"] = int(end_of(path.read_text(encoding="utf-8-sig", errors="replace")))
-        self._certificate_ends = ends
-        for purpose, end_s in ends.items():
+                expiries["peers"] = first_expiry({setting: path.read_bytes() for setting, path in paths.items()})
+        self._expiries = expiries
+        for purpose, (end_s, setting) in expiries.items():
             left_s = end_s - time()
             if left_s < CERTIFICATE_SECONDS and monotonic() - self._warned_s.get(purpose, -inf) >= DAY_SECONDS:
                 self._warned_s[purpose] = monotonic()
-                log.warning(Event.CERTIFICATE_ENDS, purpose=purpose, days=int(left_s // DAY_SECONDS))
+                file = str(getattr(config, setting))
+                log.warning(Event.CERTIFICATE_ENDS, purpose=purpose, file=file, days=int(left_s // DAY_SECONDS))

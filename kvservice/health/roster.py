@@ -1,7 +1,7 @@
 """Tracks which members are up, how long the others have been down, and each member's last report.
 
 A member is up if this node is in contact with it (cluster/liveness), or if the leader reports that it is. A broken link
-between two followers, which affects no client, therefore does not show a node as down.
+between two followers, which affects no client, therefore does not show a node as down. It is listed as a broken link.
 
 Leaves to the caller: supplying the time from a monotonic clock.
 """
@@ -11,13 +11,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
+from typing import Final
 
 from kvservice.cluster.liveness import SILENT_SECONDS
-from kvservice.health.facts import MemberFacts
-from kvservice.health.report import Report, decode_report
+from kvservice.health.facts import BrokenLink, MemberFacts, running
+from kvservice.health.report import Progress, Report, decode_report
 from kvservice.health.samples import STEP_SECONDS
 from kvservice.health.traffic import NO_TRAFFIC, Traffic, growth
 from replication.core.membership import Configuration
+
+BROKEN_SECONDS: Final = 3.0
+"""After a member has started or died, the others need a second to redial and another to report the result."""
 
 
 @dataclass(slots=True)
@@ -39,6 +43,8 @@ class Roster:
         self._started_s = started_s
         self._is_peer_up = is_peer_up
         self._known: dict[str, _Known] = {}
+        self.broken_since: dict[tuple[str, str], float] = {}
+        """Since when each link between running members has had an error."""
 
     def received(self, name: str, content: bytes, now_s: float) -> Traffic:
         """Store a member's report, and return its traffic since its previous report."""
@@ -76,6 +82,22 @@ class Roster:
             silent_s = 0.0 if is_up else now_s - known.alive_s
             found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, reports.get(name)))
         return found
+
+    def broken_links(self, members: list[MemberFacts], leader: str | None, now_s: float) -> list[BrokenLink]:
+        """Return the links between running members that have not worked for BROKEN_SECONDS."""
+        alive, links = running(members), list[BrokenLink]()
+        for member in members:
+            errors, report = member.progress.link_errors, member.report
+            if member.name == leader and report is not None and report.hears is None:
+                # A leader of an earlier version reports only who answers it.
+                errors = dict.fromkeys(sorted(alive - {member.name, *report.lags}), "it does not answer")
+            links += [BrokenLink(member.name, name, error) for name, error in errors.items() if name in alive]
+        self.broken_since = {link[:2]: self.broken_since.get(link[:2], now_s) for link in links}
+        return [link for link in links if now_s - self.broken_since[link[:2]] >= BROKEN_SECONDS]
+
+    def progress(self) -> list[Progress]:
+        """Return the progress in each member's last report."""
+        return [known.report.progress for known in self._known.values() if known.report is not None]
 
     def settings(self) -> list[tuple[str, int]]:
         """Return the ``fsync`` and ``databases`` of each member that has reported them."""

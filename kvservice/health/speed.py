@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvservice.health.facts import Facts
+from kvservice.health.report import Report
 from kvservice.health.traffic import latency_of
 
 SLOW_MS: Final = 50
@@ -71,9 +72,15 @@ def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
             return Slowness(symptom, f"Long commands are blocking {name}", advice, [])
     # A write waits only for the fastest majority of disks, so one slow disk out of three delays nothing.
     voters = {voter.name for voter in facts.voters}
-    disks = {name: report.sync_ms for name, report in reports if name in voters and report.sync_ms >= least_ms}
+    # A sync also takes longer while its process stands still. A single node may sync on its event loop, so there either
+    # can be the cause of the other.
+    is_single = len(facts.members) == 1
+    syncs = {name: report.sync_ms - (0 if is_single else report.stall_ms) for name, report in reports if name in voters}
+    leader_stall_ms = facts.reports.get(facts.leader or "", Report()).stall_ms
+    disks = {name: ms for name, ms in syncs.items() if ms >= max(least_ms, leader_stall_ms / 2)}
     if len(disks) > max(0, facts.may_fail):
-        cause = f"Writes are waiting for the disk of {' and '.join(disks)}"
+        what = "disk or CPU" if is_single and leader_stall_ms >= least_ms else "disk"
+        cause = f"Writes are waiting for the {what} of {' and '.join(disks)}"
         advice = f"A sync of the log took over {max(disks.values())} ms. "
         advice += "On each of these machines, check what else is using the disk."
         return Slowness(symptom, cause, advice, ["iostat -x 1 5"])

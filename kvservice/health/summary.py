@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from kvservice.health.alarms import awaited
 from kvservice.health.answers import Alarm, State
 from kvservice.health.facts import Facts
 from kvservice.health.speed import speed_in_words
@@ -29,13 +30,17 @@ def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
         return Verdict("attention", "Starting", f"{facts.node} is loading its data or waiting for the other nodes.")
     if not facts.can_judge:
         return Verdict("attention", "Not a member", f"{facts.node} does not belong to the cluster. Use another node.")
-    if facts.may_fail < 0:
-        counts = f"{facts.majority + facts.may_fail} of {len(facts.voters)} can vote, {facts.majority} are needed"
+    if not facts.reaches_majority:
+        counts = f"{len(facts.reachable_voters)} of {len(facts.voters)} can vote, {facts.majority} are needed"
         advice = "No acknowledged write is lost if you restart the nodes with their data."
         if facts.has_lost_majority:
             who = "The only voter has lost its" if len(facts.voters) == 1 else "Too many voters have lost their"
             advice = f"{who} data, so a restart does not help."
         return Verdict("down", "Not serving", f"No majority: {counts}.", advice)
+    if facts.is_stalled:
+        return Verdict(
+            "down", "Writes fail", f"They are waiting for {awaited(facts)}.", "No acknowledged write is lost."
+        )
     if facts.leader is None:
         if any(alarm.kind == "no_leader" for alarm in alarms):
             return Verdict("down", "Not serving", "A majority is reachable, but no leader is elected.")

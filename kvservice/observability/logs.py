@@ -233,8 +233,8 @@ class Event(StrEnum):
     )
     CERTIFICATE_ENDS = (
         "certificate_ends",
-        "The certificate for clients or for peers (`purpose`) expires within 30 days. Replace its files. Logged once "
-        "a day.",
+        "A certificate or CA for clients or for peers (`purpose`) expires within 30 days. Replace it in `file`. "
+        "Logged once a day.",
     )
     ALARM_RAISED = "alarm_raised", "One of the [alarms](#alarms) has begun."
     ALARM_ENDED = "alarm_ended", "The cause of an alarm is gone."

@@ -161,8 +161,8 @@ class Server:
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
         self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
         UserSync(self.replica.this_node, self.members, self.peers)
-        vitals = Vitals(
-            self.replica.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
+        vitals = self.vitals = Vitals(
+            self.replica, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )
         self.planes = Planes(self.connections, self, self.members, self.lag, vitals)
         self.planes.registry.register(VitalsMetrics(vitals))
@@ -315,7 +315,7 @@ class Server:
         if not self.is_started:
             reasons.append("loading")
         else:
-            reasons += self.group.reasons_not_ready()
+            reasons += self.vitals.reasons_not_ready(self.group.reasons_not_ready())
         if self._is_draining:
             reasons.append("draining")
         if self._disk_failure is not None:

@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import re
 import ssl
+from base64 import b64decode
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
 import grpc
 
@@ -37,6 +38,14 @@ _VALIDITY: Final = re.compile(
     rb"\x30.(?:\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)(?:\x17\x0d|\x18\x0f)(\d{14}|\d{12})Z", re.DOTALL
 )
 """Matches a certificate's notBefore and notAfter in DER."""
+_CERTIFICATE: Final = re.compile(r"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END ")
+
+
+class Expiry(NamedTuple):
+    """When the first certificate in a file expires, in seconds since the epoch, and the setting that names the file."""
+
+    end_s: float
+    setting: str
 
 
 class ClientTls:
@@ -54,8 +63,8 @@ class ClientTls:
         self._stamp = self._stamp_of_files()
         self._refused: list[tuple[int, int]] | None = None
         """The modification times and inodes of the files that were last rejected."""
-        self.ends_s = 0.0
-        """When the certificate expires, in seconds since the epoch."""
+        self.expiry = Expiry(0.0, "")
+        """The earliest among the certificate, its chain and the CAs."""
         self._looked_s = monotonic()
         self._load()
 
@@ -81,13 +90,13 @@ class ClientTls:
         contexts = {port: self._new_context(port) for port in get_args(Port)}
         if read_pems(files) != pems:
             raise OSError("the files changed while they were read")
-        self.ends_s = end_of(pems[1].decode(errors="replace"))
+        self.expiry = first_expiry({"tls_cert": pems[1], "tls_ca": pems[2]})
         self._contexts, self._pems = contexts, pems
 
     def take_files_of(self, other: ClientTls) -> None:
         """Use the files that another instance has loaded, and watch them instead of the present ones."""
         self._cert, self._key, self._authority = other._cert, other._key, other._authority
-        self._stamp, self._refused, self.ends_s = other._stamp, None, other.ends_s
+        self._stamp, self._refused, self.expiry = other._stamp, None, other.expiry
         self._contexts, self._pems = other._contexts, other._pems
         self.on_taken(str(self._cert))
 
@@ -127,11 +136,21 @@ class ClientTls:
                 self.on_refused(str(error))
 
 
-def end_of(certificate: str) -> float:
-    """Return when the first certificate of a PEM file expires, in seconds since the epoch. Raise ValueError."""
-    begin = certificate.index("-----BEGIN CERTIFICATE-----")
-    end = certificate.index("-----END CERTIFICATE-----", begin)
-    found = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(certificate[begin:end] + "-----END CERTIFICATE-----"))
+def first_expiry(files: dict[str, bytes]) -> Expiry:
+    """Return the earliest expiry in PEM files, whose contents are given by setting. Raise ValueError."""
+    found = [Expiry(end_of(content.decode(errors="replace")), setting) for setting, content in files.items()]
+    return min(found, key=lambda expiry: expiry.end_s)
+
+
+def end_of(certificates: str) -> float:
+    """Return the earliest expiry of the certificates in a PEM file, in seconds since the epoch. Raise ValueError."""
+    if not (encoded := _CERTIFICATE.findall(certificates)):
+        raise ValueError("the file has no certificate")
+    return min(_not_after(b64decode(each)) for each in encoded)
+
+
+def _not_after(certificate: bytes) -> float:
+    found = _VALIDITY.search(certificate)
     if found is None:
         raise ValueError("the certificate has no validity period")
     text = found[1].decode()

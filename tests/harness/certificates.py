@@ -23,14 +23,16 @@ REDIS_TLS = {"ssl": True, "ssl_exclude_verify_flags": [ssl.VERIFY_X509_STRICT]}
 """Options for redis-py, which from Python 3.13 on would reject these CAs because they have no key usage."""
 
 
-def authority(directory: Path, name: str, *, signer: Path | None = None, key=None, extension=None) -> Path:
+def authority(
+    directory: Path, name: str, *, signer: Path | None = None, key=None, extension=None, days: int = 2
+) -> Path:
     """Make a CA, or an intermediate one under ``signer``. Return the path of its certificate; its key is beside it.
 
     ``extension`` is added to the certificate, and replaces a default extension of the same type.
     """
     path = directory / f"{name}.pem"
     extensions = [x509.BasicConstraints(ca=True, path_length=None), *([extension] if extension else [])]
-    _issue(path, name, signer, key, [*{type(each): each for each in extensions}.values()], days=2)
+    _issue(path, name, signer, key, [*{type(each): each for each in extensions}.values()], days=days)
     return path
 
 

@@ -1,5 +1,6 @@
 """A cluster with TLS: callers by TLS are sent to TLS ports, and certificates that end are told of."""
 
+import re
 import shutil
 import time
 from contextlib import suppress
@@ -8,6 +9,8 @@ import grpc
 import pytest
 import redis
 
+from kvservice.cli.program import run_command
+from kvservice.settings.config import Config
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from tests.harness.certificates import REDIS_TLS, authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
@@ -20,7 +23,7 @@ from tests.system.test_vitals import alarms_of, metrics_of
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("tls")
-    pems = certificate(folder, "node", authority(folder, "ca"), days=29)
+    pems = certificate(folder, "node", authority(folder, "ca", days=365), days=29)
     options = [
         *("--resp-tls-addr", "127.0.0.1:0", "--grpc-tls-addr", "127.0.0.1:0", "--election-timeout-ms", "1500"),
         *("--tls-cert", pems.certificate, "--tls-key", pems.key, "--tls-auth-clients", "no"),
@@ -82,6 +85,23 @@ def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(clust
     alarms_of(node, "client_certificate", 0)
     for name in ("redan_tls_certificate_end_seconds", "redan_peer_tls_certificate_end_seconds"):
         assert (metrics_of(node)[name] - time.time()) // 86_400 == 89
+
+
+@pytest.mark.parametrize("setting", [name for name in Config.model_fields if re.search("tls_(cert|ca)", name)])
+def test_every_certificate_in_every_file_is_watched(tmp_path, setting):
+    pems = certificate(tmp_path, "node", authority(tmp_path, "ca", days=365), days=365)
+    bundle = tmp_path / "bundle.pem"
+    first = pems.certificate if setting.endswith("cert") else pems.authority
+    bundle.write_text(first.read_text() + authority(tmp_path, "expiring", days=5).read_text())
+    files = {"tls_cert": pems.certificate, "tls_key": pems.key, "tls_ca": pems.authority}
+    files |= {f"peer_{name}": path for name, path in files.items()} | {setting: bundle}
+    options = [f"--{name.replace('_', '-')}={path}" for name, path in files.items()]
+    with NodeProcess(tmp_path, "--resp-tls-addr", "127.0.0.1:0", *options) as node:
+        [alarm] = alarms_of(node, "peer_certificate" if setting.startswith("peer") else "client_certificate")
+        assert alarm["title"].endswith("expires in 4 days")
+        assert f"the {setting} file" in alarm["text"]
+        assert node.wait_for_events("certificate_ends")[0]["file"] == str(bundle)
+        assert run_command(["ctl", "status", "--endpoint", "{}:{}".format(*node.addresses["grpc"])]) == 0
 
 
 def test_config_set_makes_a_node_use_and_watch_other_certificate_files(tmp_path):

@@ -11,6 +11,70 @@ groups:
           summary: Redan in {{ $labels.namespace }} has no leader
           description: No node of {{ $labels.job }} knows a leader, so commands fail. Is a majority of the nodes running, and can they reach each other?
           runbook: "#the-majority-is-lost"
+      - alert: RedanWritesStalled
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="writes_stalled"}) > 0
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} commits no writes
+          description: A majority is reachable, but stores nothing. `redan ctl status` of {{ $labels.job }} names the disks or links.
+          runbook: "#writes-do-not-commit"
+      - alert: RedanDiskHung
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="disk_hung"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A disk of Redan in {{ $labels.namespace }} hangs
+          description: A write of the log does not finish. `redan ctl status` of {{ $labels.job }} names the node.
+          runbook: "#a-disk-hangs"
+      - alert: RedanDiskFull
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="disk_full"}) > 0
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} refuses writes for lack of disk space
+          description: Reads and deletes go on. `redan ctl status` of {{ $labels.job }} names the nodes.
+          runbook: "#disk-full"
+      - alert: RedanLinkDown
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="link_down"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Two nodes of Redan in {{ $labels.namespace }} cannot reach each other
+          description: Both are running. `redan ctl status` of {{ $labels.job }} names them and the error.
+          runbook: "#a-link-is-down"
+      - alert: RedanBlocked
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="blocked"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Commands of Redan in {{ $labels.namespace }} are blocked
+          description: They wait for a script, a long command or CLIENT PAUSE. `redan ctl status` of {{ $labels.job }} names the node.
+          runbook: "#commands-are-blocked"
+      - alert: RedanMemberNotReady
+        expr: max by (namespace, job, shard) (redan_alarms{alarm=~"member_behind|member_not_ready"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A node of Redan in {{ $labels.namespace }} is behind or not ready
+          description: It responds, but gets no clients. `redan ctl status` of {{ $labels.job }} names it and the reason.
+          runbook: "#a-node-is-not-ready"
+      - alert: RedanOverloaded
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="overloaded"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} slows down or refuses clients
+          description: Their commands and replies use up the memory budget. `redan ctl status` of {{ $labels.job }} names the node.
+          runbook: "#a-node-is-overloaded"
+      - alert: RedanUpgradeHeld
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="upgrade_held"}) > 0
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: The upgrade of Redan in {{ $labels.namespace }} is not finished
+          description: All nodes of {{ $labels.job }} run the new version, but its feature level is held back.
+          runbook: "#an-upgrade-is-held"
       - alert: RedanQuorumAtRisk
         # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
         expr: >-
@@ -21,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Redan in {{ $labels.namespace }} cannot lose another node
-          description: The leader of {{ $labels.job }} reaches only a bare majority. If one more node fails, the cluster is unavailable.
+          description: At most a bare majority of {{ $labels.job }} is working. If one more node fails, the cluster is unavailable.
           runbook: "#one-node-is-down"
       - alert: RedanLeaderFlapping
         expr: max by (namespace, job, shard) (increase(redan_raft_term[15m])) > 4
@@ -113,7 +177,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.pod }} for clients expires soon
+          summary: A certificate or CA of {{ $labels.pod }} for clients expires soon
           description: It expires in {{ $value | humanizeDuration }}. Replaced files are reloaded without a restart.
           runbook: "#a-certificate-ends"
       - alert: RedanPeerCertificateEnds
@@ -121,7 +185,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.pod }} for other nodes expires soon
+          summary: A certificate or CA of {{ $labels.pod }} for other nodes expires soon
           description: It expires in {{ $value | humanizeDuration }}. After that, the nodes cannot reconnect to each other.
           runbook: "#a-certificate-ends"
       - alert: RedanMemberDown
@@ -138,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.pod }} is nearly full
-          description: Only {{ $value | humanize1024 }}B are free. A full disk stops the node.
+          description: Only {{ $value | humanize1024 }}B are free. Without space, writes are refused.
           runbook: "#disk-full"
       - alert: RedanSlow
         expr: max by (namespace, job, shard) (redan_alarms{alarm="slow"}) > 0

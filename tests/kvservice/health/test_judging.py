@@ -3,11 +3,12 @@
 import re
 
 import pytest
+import yaml
 
 from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
-from kvservice.health.facts import Facts, MemberFacts, supervisor_of, unit_of
-from kvservice.health.report import DiskSpace, Report
+from kvservice.health.facts import BrokenLink, Facts, MemberFacts, supervisor_of, unit_of
+from kvservice.health.report import DiskSpace, Progress, Report
 from kvservice.health.speed import speed_in_words
 from kvservice.health.summary import verdict_of
 from kvservice.health.traffic import Traffic
@@ -54,6 +55,17 @@ def ending(purpose, days):
     return Report(certificate_ends={purpose: int(NOW + days * DAY_SECONDS)})
 
 
+def waiting(**progress):
+    return Report(progress=Progress(**progress))
+
+
+def cut(*pairs):
+    return {"broken_links": [BrokenLink(*pair.split(), "no route") for pair in pairs]}
+
+
+HUNG = waiting(sync_age_s=6, is_disk_hung=True)
+SYNCING = waiting(sync_age_s=2, commit_age_s=4, lag_s=4)
+STALLED = waiting(commit_age_s=6, is_stalled=True)
 FULL = Report(memory_bytes=100 << 20, memory_bytes_max=100 << 20)
 N3_DIFFERS = {"n1": Report(differs_from=["n3"]), "n3": Report(differs_from=["n1", "n2"])}
 
@@ -74,6 +86,17 @@ VERDICTS = [
     ({"n1": saying("draining")}, "attention", "n1 is not ready", "One more node may fail."),
     ({"gone": "n2 n3", "leader": None}, "down", "Not serving", "No majority: 1 of 3 can vote, 2 are needed."),
     ({"leader": None}, "down", "Not serving", "A majority is reachable, but no leader is elected."),
+    ({"n1": STALLED, "n2": HUNG, "n3": HUNG}, "down", "Writes fail", "They are waiting for the disk of n2, n3."),
+    ({"n2": HUNG, "n3": HUNG, "leader": None}, "down", "Writes fail", "They are waiting for the disk of n2, n3."),
+    ({"count": 1, "n1": HUNG}, "down", "Writes fail", "They are waiting for the disk of n1."),
+    (
+        {"n2": HUNG, "gone": "n3"},
+        "down",
+        "Writes fail",
+        "They are waiting for the disk of n2 and the process or network of n3.",
+    ),
+    ({"n1": SYNCING, "n2": SYNCING, "n3": SYNCING}, "well", "Healthy", "One more node may fail."),
+    ({"n1": waiting(commit_age_s=30)}, "well", "Healthy", "One more node may fail."),
     ({"recent": taking(80)}, "attention", "Serving, but slow", "One more node may fail."),
     ({"n1": FULL}, "attention", "Serving, but needs attention", "One more node may fail."),
     (N3_DIFFERS, "down", "n3 has diverged", "One more node may fail."),
@@ -94,7 +117,7 @@ def test_the_verdict_says_how_it_is_and_how_many_may_fail(scene, state, headline
 
 def test_an_election_changes_the_verdict_and_raises_no_alarm():
     scene = {"gone": "n3", "leader": None}
-    assert lasting(7, **scene) == []
+    assert lasting(3, **scene) == []
     assert verdict_of(facts(**scene), []).headline == "Electing a new leader"
 
 
@@ -106,6 +129,15 @@ ALARMS = [
     ({"gone": "n2 n3", "leader": None, "n1": saying("loading")}, []),
     ({"gone": "n2 n3", "leader": None, "n1": saying("not a member")}, ["n1 is not a member"]),
     ({"n2": saying("catching up")}, ["n2 is not ready"]),
+    ({"n2": HUNG}, ["The disk of n2 hangs"]),
+    (
+        {"n1": Report(lags={"n2": 1, "n3": 1}, progress=STALLED.progress)},
+        ["Writes are waiting for the disk or network of n2, n3"],
+    ),
+    ({"n2": STALLED}, []),
+    ({"n2": waiting(lag_s=5)}, ["n2 is far behind the leader"]),
+    ({"n1": waiting(blocked_by="a script")}, ["n1 is blocked by a script"]),
+    (cut("n1 n3") | {"gone": "n3", "n2": Report(hears=["n1", "n3"])}, ["n1 cannot reach n3"]),
     ({"learners": "n3"}, ["n3 has no vote"]),
     ({"learners": "n3", "n3": saying("awaiting promotion")}, ["n3 has no vote"]),
     ({"learners": "n3", "n3": saying("catching up")}, ["n3 is not ready"]),
@@ -148,6 +180,33 @@ def test_what_lasts_raises_its_alarm_and_no_other(scene, titles):
     assert [alarm.title for alarm in lasting(60, **scene)] == titles
 
 
+ALERTS_ON_OTHER_METRICS = {
+    "no_majority": "RedanNoLeader",
+    "no_leader": "RedanNoLeader",
+    "member_down": "RedanMemberDown",
+    "diverged": "RedanDiverged",
+    "memory": "RedanMemoryNearlyFull",
+    "disk": "RedanDiskNearlyFull",
+    "snapshot_failed": "RedanSnapshotFailing",
+    "client_certificate": "RedanCertificateEnds",
+    "peer_certificate": "RedanPeerCertificateEnds",
+}
+CHOSEN_BY_THE_OPERATOR = {"removed", "learner_waiting", "rotation", "peer_port_open"}
+
+
+def test_the_chart_has_an_alert_for_every_kind_of_alarm():
+    [group] = yaml.safe_load((ROOT / "helm/redan/files/alerts.yaml").read_text())["groups"]
+    runbooks = {
+        kind: rule["annotations"]["runbook"]
+        for rule in group["rules"]
+        for kinds in re.findall(r'redan_alarms{alarm=~?"(.+?)"}', rule["expr"])
+        for kind in kinds.split("|")
+    }
+    expected = KINDS.keys() - ALERTS_ON_OTHER_METRICS.keys() - CHOSEN_BY_THE_OPERATOR
+    assert runbooks == {kind: f"#{KINDS[kind].section}" for kind in expected}
+    assert set(ALERTS_ON_OTHER_METRICS.values()) <= {rule["alert"] for rule in group["rules"]}
+
+
 def test_the_verdict_and_the_advice_name_the_shard():
     spare = verdict_of(facts(**with_shard(to_move=1200, own=1)), []).spare
     assert spare.endswith("fail. This is shard 1, with 8,192 slots; 2 shards are active. 1,200 slots have yet to move.")
@@ -176,7 +235,7 @@ def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
 def test_the_advice_for_a_stopped_node_fits_the_way_it_was_started(environment, commands):
     [alarm] = lasting(60, gone="n3", supervisor=supervisor_of("n1", environment))
     assert alarm.commands == commands
-    assert ("pod" if "kubectl" in commands[0] else "On n3's machine") in alarm.text
+    assert ("pod" if "kubectl" in commands[0] else "on n3's machine") in alarm.text
 
 
 @pytest.mark.parametrize("supervisor", ["", "kubernetes"])
@@ -219,6 +278,9 @@ SPEEDS = [
     (SLOW | {"n2": SLOW_DISK, "gone": "n3"}, "Writes are waiting for the disk of n2."),
     (SLOW | {"n2": SLOW_DISK}, "The network or the load is the likely cause."),
     (SLOW | {"n1": Report(stall_ms=70)}, "n1 is short of CPU."),
+    (SLOW | {"n1": Report(sync_ms=65, stall_ms=70), "n2": SLOW_DISK}, "n1 is short of CPU."),
+    (SLOW | dict.fromkeys(["n2", "n3"], Report(sync_ms=65, stall_ms=70)), "n2 is short of CPU."),
+    (SLOW | {"n1": Report(stall_ms=300), "n2": SLOW_DISK, "n3": SLOW_DISK}, "n1 is short of CPU."),
     (
         {"recent": taking(1), "n2": Report(stall_ms=900)},
         "Slow: a node stalled for over 500 ms. n2 is short of CPU.",

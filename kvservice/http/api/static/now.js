@@ -38,8 +38,8 @@ function drawVerdict(state, headline, sentences, note) {
   );
 }
 
-// Reachable voters come first, and a line marks the majority. Any reachable voter beyond the line may fail.
-function drawQuorum({ members, majority, leader }) {
+// Reachable voters come first, and a line marks the majority. The voters beyond it are not to spare if too few work.
+function drawQuorum({ members, majority, leader, may_fail }) {
   const voters = members
     .filter((member) => member.voter)
     .sort((a, b) => b.up - a.up || (b.name === leader) - (a.name === leader));
@@ -48,7 +48,9 @@ function drawQuorum({ members, majority, leader }) {
   const group = (label, some) =>
     some.length > 0 &&
     h("div", { "data-nodes": some.length }, h("p", null, label), h("ol", { "aria-label": label }, some.map(voter)));
-  draw("quorum", group(`${majority} needed`, voters.slice(0, majority)), group("to spare", voters.slice(majority)));
+  const rest = voters.slice(majority);
+  const label = rest.filter((member) => member.up).length > Math.max(0, may_fail) ? "others" : "to spare";
+  draw("quorum", group(`${majority} needed`, voters.slice(0, majority)), group(label, rest));
 }
 
 function alarm({ level, title, text, commands, since: start }) {
@@ -72,10 +74,14 @@ function readiness(member) {
   return member.not_ready.length ? h("span.late", null, member.not_ready.join(", ")) : "ready";
 }
 
+function lag(member) {
+  return member.lag !== null && count(member.lag) + (member.lag_s ? ` (${duration(member.lag_s)})` : "");
+}
+
 const MEMBER_COLUMNS = [
   ["Node", (member) => [h("b", null, member.name), member.up && ` ${member.role}`]],
   ["State", readiness],
-  ["Lag", (member) => member.lag !== null && count(member.lag), "number"],
+  ["Lag", lag, "number"],
   ["Term", (member) => member.term, "number"],
   ["Uptime", (member) => member.uptime_s !== null && duration(member.uptime_s), "number"],
   ["Disk free", (member) => member.disk_free_bytes !== null && size(member.disk_free_bytes), "number"],

@@ -1,0 +1,119 @@
+"""Measures whether this node makes progress: its disk, its commits, its lag and its links. Does no I/O.
+
+Guarantees: nothing is done per command or per entry. The lag is too low by at most the time between two calls.
+Leaves to the caller: calling ``ProgressMeter.measure`` once a second.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from time import monotonic
+from typing import Final
+
+from kvservice.cluster.members import Members
+from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.dispatch.replica import Replica
+from kvservice.errors import Busy
+from kvservice.health.report import NOT_WAITING, Progress
+from kvservice.node.starting import StartingNode
+from kvservice.settings.printable import printable
+
+LAG_SECONDS_MAX: Final = 5
+"""The recommended timeout of clients, whose reads wait as long as their node lags. More than two syncs of 2 s."""
+SAMPLE_SECONDS: Final = 0.5
+SAMPLES_MAX: Final = 3600
+"""At least half an hour. A longer lag is reported as the age of the oldest sample."""
+ERROR_LENGTH_MAX: Final = 200
+CLIENT_PAUSE: Final = "CLIENT PAUSE"
+SCRIPT: Final = "a script"
+LONG_COMMAND: Final = "a long command"
+_PATH: Final = re.compile(r"""(?<=: )(['"]).*\1|(?<!\w)/\S+""")
+"""The file name of an OSError, or an absolute path."""
+
+
+class Lag:
+    """How far a node is behind the leader in time. A count of entries says little, because their sizes vary."""
+
+    def __init__(self) -> None:
+        self.seconds = 0
+        self._unapplied: deque[tuple[int, float]] = deque(maxlen=SAMPLES_MAX)
+        """Commit indexes that are not applied yet, with the time when each was seen."""
+        self._goal: int | None = None
+        """The commit index when the node started, or last received a part of a snapshot."""
+        self._applied_index = 0
+        self._snapshot_bytes = 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the node lags by seconds, or has not caught up since its start or its last snapshot."""
+        return self._goal is None or self._applied_index < self._goal or self.seconds >= LAG_SECONDS_MAX
+
+    def update(self, now_s: float, applied_index: int, lag_entries: int | None, snapshot_bytes: int) -> None:
+        """Take a sample. ``lag_entries`` is None until a leader has reported its commit index."""
+        unapplied, self._applied_index = self._unapplied, applied_index
+        while unapplied and unapplied[0][0] <= applied_index:
+            unapplied.popleft()
+        if lag_entries and (not unapplied or now_s - unapplied[-1][1] >= SAMPLE_SECONDS):
+            unapplied.append((applied_index + lag_entries, now_s))
+        if lag_entries is not None and (self._goal is None or snapshot_bytes != self._snapshot_bytes):
+            self._goal, self._snapshot_bytes = applied_index + lag_entries, snapshot_bytes
+        self.seconds = int(now_s - unapplied[0][1]) if unapplied else 0
+
+
+class ProgressMeter:
+    """Reads the progress of one node from memory."""
+
+    def __init__(self, replica: Replica, members: Members, peers: PeerPlane) -> None:
+        self._replica = replica
+        self._members = members
+        self._peers = peers
+        self._lag = Lag()
+
+    def lag(self) -> Lag:
+        """Return the current lag."""
+        node = self._replica.node
+        entries = node.commit_index - node.applied_index if node.is_leader else node.lag_entries
+        self._lag.update(monotonic(), node.applied_index, entries, self._peers.snapshot_bytes_received)
+        return self._lag
+
+    def measure(self) -> Progress:
+        """Return what the node is waiting for."""
+        node = self._replica.node
+        if isinstance(node, StartingNode):
+            return NOT_WAITING
+        lag_s = self.lag().seconds
+        return Progress(
+            sync_age_s=node.sync_age_ms // 1000,
+            is_disk_hung=node.is_disk_hung,
+            commit_age_s=node.commit_age_ms // 1000,
+            is_stalled=node.is_stalled,
+            lag_s=lag_s,
+            blocked_by=self._blocked_by(lag_s),
+            link_errors={name: error for name in self._others() if (error := self._link_error(name))},
+        )
+
+    def hears(self) -> list[str]:
+        """Return the other members that this node is in contact with."""
+        return list(filter(self._peers.liveness.is_up, self._others()))
+
+    def _others(self) -> list[str]:
+        return [name for name in self._members.configuration.members if name != self._members.name]
+
+    def _blocked_by(self, lag_s: int) -> str:
+        replica = self._replica
+        if isinstance(replica.status.refusal, Busy):
+            return SCRIPT
+        if lag_s and replica.machine.is_paused and replica.node.is_leader:
+            return LONG_COMMAND
+        return CLIENT_PAUSE if replica.pauses.is_client_pause else ""
+
+    def _link_error(self, name: str) -> str:
+        if problem := self._peers.peers.problem_with(name, is_leader=name == self._replica.node.leader_id):
+            return public_error(problem)
+        return "" if self._peers.liveness.is_up(name) else "nothing arrives from it"
+
+
+def public_error(error: str) -> str:
+    """Return an error as it may be shown without a password. Its text may come from the other end of the link."""
+    return printable(_PATH.sub("(a file)", error[: 10 * ERROR_LENGTH_MAX])[:ERROR_LENGTH_MAX])

@@ -1,0 +1,139 @@
+"""Lag, links and hung disks, and what follows from them for readiness, may_fail and `redan ctl status`."""
+
+import threading
+from itertools import product
+from unittest.mock import Mock
+
+import pytest
+
+from kvservice.cluster.overview import Overview, _problems, correct_advice
+from kvservice.health import inspection
+from kvservice.health.alarms import KINDS
+from kvservice.health.facts import BrokenLink
+from kvservice.health.progress import Lag, public_error
+from kvservice.health.report import Progress, Report
+from kvservice.health.roster import Roster
+from redan.cluster.v1 import cluster_pb2
+from tests.harness.async_waiting import until
+from tests.kvservice.health.test_judging import HUNG, STALLED, cut, facts, lasting, saying, waiting
+
+
+@pytest.mark.parametrize(
+    ("scene", "may_fail", "reasons"),
+    [
+        ({"n1": HUNG}, 0, ["disk hung"]),
+        ({"n2": HUNG}, 0, []),
+        ({"n1": HUNG, "n2": HUNG}, -1, []),
+        ({"n1": HUNG, "n2": HUNG, "n3": HUNG}, -2, []),
+        ({"n1": HUNG, "n2": HUNG, "count": 5}, 0, ["disk hung"]),
+        ({"n1": HUNG, "count": 1}, -1, []),
+        ({"n1": HUNG, "n2": saying("draining"), "n3": saying("draining")}, 0, []),
+        ({"n4": HUNG, "count": 4, "learners": "n4"}, 1, []),
+        ({"n1": STALLED}, -1, []),
+        ({"n2": saying("catching up")}, 0, []),
+        (cut("n1 n2"), 0, []),
+        (cut("n1 n2") | {"leader": "n2"}, 0, ["cannot reach the leader"]),
+        (cut("n2 n1") | {"leader": "n2"}, 0, ["cannot reach the leader"]),
+        (cut("n1 n2") | {"leader": "n3"}, 0, []),
+        (cut("n2 n5", "n3 n5", "n5 n4") | {"count": 5}, 1, []),
+    ],
+)
+def test_may_fail_and_readiness_follow_from_the_progress_of_all_members(scene, may_fail, reasons):
+    assert (facts(**scene).may_fail, facts(**scene).reasons_to_avoid) == (may_fail, reasons)
+
+
+def test_slow_disks_make_at_most_one_of_three_nodes_unready_although_reports_are_late():
+    def syncing(age_s):
+        return waiting(sync_age_s=max(0, age_s), is_disk_hung=age_s >= 5)
+
+    def is_unready(own, second, third):
+        return bool(facts(n1=syncing(own), n2=syncing(second - 2), n3=syncing(third - 2)).reasons_to_avoid)
+
+    counts = {
+        is_unready(a, b, c) + is_unready(b, c, a) + is_unready(c, a, b) for a, b, c in product(range(8), repeat=3)
+    }
+    assert counts == {0, 1}
+
+
+@pytest.mark.parametrize(
+    ("samples", "seconds", "is_behind"),
+    [
+        pytest.param([(0, 9, None, 0)], 0, True, id="no leader yet"),
+        pytest.param([(0, 9, 2, 0), (1, 10, 1, 0)], 1, True, id="just started"),
+        pytest.param([(0, 9, 2, 0), (1, 11, 5, 0)], 0, False, id="caught up during writes"),
+        pytest.param([(0, 9, 0, 0), (99, 9, 1, 0)], 0, False, id="first write after a pause"),
+        pytest.param([(0, 9, 0, 0), (1, 9, 1, 0), (6, 9, 1, 0)], 5, True, id="one large entry"),
+        pytest.param([(at, at, 4, 0) for at in range(30)], 3, False, id="steadily a little behind"),
+        pytest.param([(at, at, 9, 0) for at in range(30)], 8, True, id="steadily far behind"),
+        pytest.param([(at, 10 * at, 3, at) for at in range(30)], 0, True, id="one snapshot after another"),
+        pytest.param([(0, 0, 9, 1), (1, 8, 4, 2), (2, 12, 1, 2)], 0, False, id="caught up after a snapshot"),
+    ],
+)
+def test_lag_is_the_age_of_the_oldest_commit_that_is_not_applied(samples, seconds, is_behind):
+    lag = Lag()
+    for sample in samples:
+        lag.update(*sample)
+    assert (lag.seconds, lag.is_behind) == (seconds, is_behind)
+
+
+REFUSED = Report(hears=["n2"], progress=Progress(link_errors={"n3": "refused"}))
+
+
+@pytest.mark.parametrize(
+    ("scene", "links"),
+    [
+        ({"n1": REFUSED}, [BrokenLink("n1", "n3", "refused")]),
+        ({"n1": REFUSED, "gone": "n3"}, []),
+        ({"n1": REFUSED, "gone": "n3", "n2": Report(hears=["n3"])}, [BrokenLink("n1", "n3", "refused")]),
+        ({"n1": Report(lags={"n2": 0})}, [BrokenLink("n1", "n3", "it does not answer")]),
+    ],
+)
+def test_a_link_is_broken_if_its_error_lasts_and_the_other_member_is_running(scene, links):
+    roster = Roster("n1", 0, lambda _name: True)
+    assert [roster.broken_links(facts(**scene).members, "n1", now_s) for now_s in (0, 2, 3)] == [[], [], links]
+
+
+@pytest.mark.parametrize(
+    ("error", "shown"),
+    [
+        (str(FileNotFoundError(2, "No such file", "my keys/n1.key")), "[Errno 2] No such file: (a file)"),
+        ("/etc/redan/n1.key cannot be read", "(a file) cannot be read"),
+        ("the other side does not speak HTTP/2", "the other side does not speak HTTP/2"),
+        ("\x1b" + "x" * 999, r"\x1b" + "x" * 199),
+    ],
+    ids=["relative", "absolute", "no path", "hostile"],
+)
+def test_a_link_error_is_shown_without_paths_and_control_characters(error, shown):
+    assert public_error(error) == shown
+
+
+@pytest.mark.parametrize("scene", [{"gone": "n3"}, {"gone": "n2 n3", "leader": None}])
+@pytest.mark.parametrize("answers", [True, False])
+def test_status_advises_to_start_a_member_only_if_it_does_not_answer(scene, answers):
+    [alarm] = lasting(60, n1=waiting(link_errors={"n3": "refused"}), supervisor="systemd", **scene)
+    verdict = cluster_pb2.Verdict(alarms=[{key: getattr(alarm, key) for key in ("kind", "node", "text", "commands")}])
+    state = cluster_pb2.StatusResponse()
+    correct_advice(verdict, {"n1": state, "n2": state, "n3": state if answers else None})
+    assert ("start" in str(verdict)) != answers
+    assert verdict.alarms[0].text.count("n1 cannot reach n3: refused.") == 1
+
+
+def test_of_all_alarms_only_stalled_writes_change_the_exit_code_of_status():
+    verdict = cluster_pb2.Verdict(alarms=[{"kind": kind, "title": kind} for kind in KINDS])
+    assert _problems(Overview("c", "n1", {}, {}, {}, [], verdict)) == ["writes_stalled"]
+
+
+async def test_listing_snapshots_on_a_hung_disk_takes_one_thread(tmp_path, monkeypatch):
+    answered = threading.Event()
+    listing = Mock(side_effect=lambda *_: answered.wait(60) and [])
+    monkeypatch.setattr(inspection, "list_snapshots", listing)
+    monkeypatch.setattr(inspection, "ASK_SECONDS", 0.01)
+    members = Mock(configuration=Mock(members=["n1"]))
+    members.name = "n1"
+    inspector = inspection.Inspection(Mock(), members, Mock(servicer=Mock(topics={})), tmp_path, Mock())
+    try:
+        assert [(await inspector.snapshots()).not_asked for _ in range(5)] == [["n1"]] * 5
+    finally:
+        answered.set()
+    await until(lambda: listing.called)
+    assert listing.call_count == 1
