@@ -35,6 +35,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
+from replication.feature_level import NEWEST_LEVEL
 
 
 class ThisNode:
@@ -171,6 +172,11 @@ class ThisNode:
         """Notify the listeners that some settings have changed."""
         for listener in self.on_config_changed:
             listener(fields)
+
+    @property
+    def is_upgrade_held(self) -> bool:
+        """Whether this node's ``feature_level_max`` keeps the cluster below the newest level that it supports."""
+        return 0 < self.config.feature_level_max < NEWEST_LEVEL and self.machine.level < NEWEST_LEVEL
 
     @property
     def blocked_clients(self) -> int:

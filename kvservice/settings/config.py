@@ -223,6 +223,10 @@ class Config(BaseModel):
         False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
         "ready until then. A single voter waits for two such learners.",
     )  # fmt: skip
+    feature_level_max: Whole = _cluster(
+        0, "Feature level above which the cluster is not raised while any member has this setting, so that an upgrade "
+        "can be rolled back; 0 = no limit.", ge=0, le=2**31 - 1,
+    )  # fmt: skip
     advertise_peer_addr: OptionalAddress = _cluster(
         None, "Address at which other nodes reach this one, if it differs from peer_addr. A host name is resolved "
         "again for each connection.",
