@@ -21,6 +21,7 @@ from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
@@ -62,6 +63,7 @@ class ThisNode:
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
+        self.budget = MemoryBudget(config)
         self.buffers = ClientBuffers(config)
         """The memory of all clients' partly received commands and unsent replies."""
         self.calls: dict[int, Session] = {}

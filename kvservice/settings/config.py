@@ -333,6 +333,10 @@ class Config(BaseModel):
         0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",
         mutable=True, ge=0,
     )  # fmt: skip
+    process_memory_max: Size = _memory(
+        0, "Memory limit for the whole process, to which it fits its queues and buffers; 0 = the limit of its cgroup "
+        "or machine.", unit="bytes", ge=0,
+    )  # fmt: skip
     maxmemory_policy: EvictionPolicy = _memory(
         "noeviction", "Which keys are evicted at maxmemory, as in Redis. With noeviction, writes that need memory are "
         "refused.", mutable=True,

@@ -1,0 +1,94 @@
+"""The memory of a node beyond its keys, and the share of it that each queue and buffer may use.
+
+The *limit* is ``process_memory_max``, or else what the system allows. The *budget* is the limit less the keys and the
+program. With ``maxmemory`` and more memory than it needs, the node aims at twice ``maxmemory``. That *target* only ever
+slows clients down: the shares at which a client is closed or a script fails follow from the limit.
+
+The shares count a request once, although it exists in several copies, and nothing counts the old values that a snapshot
+keeps. So the resident memory is measured too. Once half of the budget is in use, memory is *short*: less input is read
+(dispatch/backpressure), and writes wait for a running snapshot (process/memory_watch). The other half is for the
+largest request or script, which has to run whatever the shares are.
+
+Leaves to the caller: keeping to the shares. docs/sizing.md lists them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from time import monotonic
+from typing import Final
+
+from kvservice.observability.process_memory import process_memory_bytes
+from kvservice.settings.config import GB, MB, Config
+
+PROGRAM_BYTES: Final = 96 * MB
+"""The process without data."""
+BUDGET_BYTES_MIN: Final = 128 * MB
+"""A node whose ``maxmemory`` leaves less than this still has to start and to serve."""
+HEADROOM_BYTES_MIN: Final = 512 * MB
+"""The target is at least this far above ``maxmemory``."""
+RESERVE_BYTES_MAX: Final = 2 * GB
+"""Memory is not short while this much is free, however large the budget is."""
+QUEUED_BYTES_MAX: Final = 64 * MB
+"""More input in flight makes no cluster faster."""
+LOG_BYTES_MAX: Final = 256 * MB
+"""Two seconds of a disk that writes 128 MB/s."""
+LIMITING_SECONDS: Final = 2.0
+
+
+class MemoryBudget:
+    """The limit of one node, and the shares that follow from it."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self.limit_bytes = config.process_memory_max or process_memory_bytes()
+        self.read_resident_bytes: Callable[[], int] = int
+        """Only a node that has its process to itself replaces this."""
+        self.resident_bytes = 0
+        self.is_short = False
+        self.times_limited = 0
+        """How often a client was slowed down, refused or closed for lack of memory."""
+        self._limited_s = -inf
+        self.update()
+
+    def update(self) -> None:
+        """Compute the shares from the current settings."""
+        config = self._config
+        target_bytes = self.limit_bytes
+        if config.maxmemory and not config.process_memory_max:
+            target_bytes = min(target_bytes, config.maxmemory + max(config.maxmemory, HEADROOM_BYTES_MIN))
+        self.size_bytes = size_bytes = self._budget_within(target_bytes)
+        self._short_bytes = target_bytes - min(size_bytes // 2, RESERVE_BYTES_MAX)
+        self.queued_bytes_max = min(size_bytes // 32, QUEUED_BYTES_MAX)
+        """Unanswered requests of this node's clients. Likewise the entries kept for peers, and in flight to each."""
+        self.log_bytes_max = min(size_bytes // 4, LOG_BYTES_MAX)
+        """Entries that are not applied or not on disk. Likewise the calls that wait for the leader."""
+        self.buffer_bytes_max = max(self._budget_within(self.limit_bytes) // 6, config.value_bytes_max + MB)
+        """What one client or script may hold. All clients together get twice as much (node/client_buffers)."""
+        self.request_bytes_max = min(config.query_buffer_bytes_max, self.buffer_bytes_max)
+        """The gRPC and HTTP requests that are running. Likewise those that are arriving."""
+
+    def _budget_within(self, total_bytes: int) -> int:
+        key_bytes = self._config.maxmemory or total_bytes // 2
+        return max(total_bytes - key_bytes - PROGRAM_BYTES, total_bytes // 8, BUDGET_BYTES_MIN)
+
+    def bounded(self, setting: str) -> int:
+        """Return the value of a size setting. Its default is lowered to what the budget allows."""
+        size_bytes: int = getattr(self._config, setting)
+        return size_bytes if setting in self._config.model_fields_set else min(size_bytes, self.buffer_bytes_max)
+
+    def measure(self) -> None:
+        """Update ``resident_bytes`` and ``is_short``, which takes about 15 us."""
+        self.resident_bytes = self.read_resident_bytes()
+        self.is_short = self.resident_bytes > self._short_bytes
+
+    def note_limited(self) -> None:
+        """Record that a client is slowed down, refused or closed for lack of memory."""
+        self.times_limited += 1
+        self._limited_s = monotonic()
+
+    @property
+    def is_limiting_clients(self) -> bool:
+        """Whether that has happened in the last LIMITING_SECONDS."""
+        return monotonic() - self._limited_s < LIMITING_SECONDS
