@@ -67,15 +67,18 @@ KINDS: Final = {
     "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
+    "overloaded": Kind(5, "a-node-is-overloaded", "A member slows down or refuses clients to save memory."),
     "oversized_process": Kind(
         60, "a-process-is-far-larger-than-its-data", "A member uses far more memory than its data needs."
     ),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
+    "disk_full": Kind(0, "disk-full", "Writes that add data are refused for lack of disk space."),
     "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
     "client_certificate": Kind(0, "a-certificate-ends", "A certificate or CA for clients expires within 30 days."),
     "peer_certificate": Kind(0, "a-certificate-ends", "A certificate or CA for peers expires within 30 days."),
     "rotation": Kind(0, "a-rotation-is-not-finished", "A member accepts a second credential, or peers without one."),
     "peer_port_open": Kind(0, "the-peer-port-is-open", "Other machines can join without a cluster secret or TLS."),
+    "upgrade_held": Kind(0, "an-upgrade-is-held", "`feature_level_max` holds back the feature level."),
     "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
     "shard_unreachable": Kind(8, "a-shard-is-unreachable", "Another shard has no leader, or cannot be reached."),
     "outbox": Kind(0, "slots-do-not-move", "Slots have been on their way to another shard for 10 s."),
@@ -87,6 +90,7 @@ _CERTIFICATES: Final = {
     "clients": ("client_certificate", "tls_cert"),
     "peers": ("peer_certificate", "peer_tls_cert"),
 }
+_MAKE_ROOM: Final = "Enlarge the volume or delete keys, but do not delete anything in wal/ or snapshots/."
 _UNBLOCK: Final = {CLIENT_PAUSE: "CLIENT UNPAUSE ends the pause", SCRIPT: "SCRIPT KILL or FUNCTION KILL ends it"}
 
 
@@ -132,6 +136,9 @@ def causes(facts: Facts) -> Iterator[Alarm]:
             yield _rotation(name, report.rotating)
         if report.is_peer_port_open:
             yield _alarm("peer_port_open", name, f"The peer port of {name} is open to anyone", OPEN_PORT_ADVICE)
+    if holding := [name for name, report in facts.reports.items() if report.is_upgrade_held]:
+        text = f"New features stay off. To finish the upgrade, restart {', '.join(holding)} without feature_level_max."
+        yield _alarm("upgrade_held", "", "The upgrade is held", text)
 
 
 def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: Level = "attention") -> Alarm:
@@ -159,8 +166,10 @@ def _of_outage(facts: Facts) -> Iterator[Alarm]:
 def awaited(facts: Facts) -> str:
     """Name the nodes and resources that keep a reachable majority from committing or electing."""
     voters, alive = facts.voters, running(facts.members)
+    full = [voter.name for voter in voters if voter.progress.is_waiting_for_space]
     suspects = {
-        "the disk of": [voter.name for voter in voters if voter.is_sync_overdue],
+        "the full disk of": full,
+        "the disk of": [voter.name for voter in voters if voter.is_sync_overdue and voter.name not in full],
         "the link between": sorted({" and ".join(sorted(link[:2])) for link in facts.broken_links}),
         "the process or network of": [voter.name for voter in voters if voter.name not in alive],
         "the CPU of": [name for name, report in facts.reports.items() if report.stall_ms > ALWAYS_SLOW_MS],
@@ -168,14 +177,14 @@ def awaited(facts: Facts) -> str:
     if found := [f"{resource} {', '.join(names)}" for resource, names in suspects.items() if names]:
         return " and ".join(found)
     # Members of an earlier version do not report what they wait for.
-    lags = facts.reports.get(facts.leader or "", Report()).lags
+    lags = facts.of_leader.lags
     late = [voter for voter in voters if lags.get(voter.name)] or voters
     return f"the disk or network of {', '.join(voter.name for voter in late)}"
 
 
 def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
     name, progress = member.name, member.progress
-    if progress.is_disk_hung:
+    if progress.is_disk_hung and not progress.is_waiting_for_space:
         text = f"A write of its log has not finished for {progress.sync_age_s} s, so it acknowledges nothing. "
         text += f"Check the volume and the kernel's log on {name}'s machine. It catches up when the disk answers."
         commands = _for(facts, START, name) if facts.supervisor == "kubernetes" else ["iostat -x 1 5", "dmesg"]
@@ -190,6 +199,10 @@ def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
         text = "".join(f"{link.target} is running, but: {link.error}. " for link in links)
         text += "Check the network between their peer ports in both directions, their certificates and their secrets."
         yield _alarm("link_down", name, title, text)
+    if progress.is_limiting_clients:
+        text = "Their commands and replies use up its memory budget. That is expected during a bulk load. "
+        text += "Otherwise reduce the load, or give the node more memory."
+        yield _alarm("overloaded", name, f"{name} limits its clients to save memory", text)
     if cause := progress.blocked_by:
         text = f"On {name}, {_UNBLOCK.get(cause, 'SLOWLOG GET shows it once it has ended')}."
         level: Level = "attention" if cause == CLIENT_PAUSE else "down"
@@ -198,6 +211,8 @@ def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
 
 def _bottleneck(member: MemberFacts) -> str:
     report = member.report or Report()
+    if member.is_sync_overdue:
+        return "its disk"
     if max(report.stall_ms, report.sync_ms) <= ALWAYS_SLOW_MS:
         return "its link from the leader, and the rate of writes"
     return "its disk" if report.sync_ms > 2 * report.stall_ms else "its CPU"
@@ -303,6 +318,9 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
     if defect_s and facts.now_s - defect_s < DAY_SECONDS:
         text = "It may be partly applied. The command_defect message in the log names the command. Check its keys."
         yield replace(_alarm("write_defect", "", "A write has hit a bug", text), since=defect_s)
+    if full := facts.of_leader.progress.writes_refused_for:
+        title = f"No disk space on {', '.join(full)}: writes are refused"
+        yield _alarm("disk_full", "", title, f"Reads and deletes still work. {_MAKE_ROOM}", level="down")
     if (memory := _of_memory(facts)) is not None:
         yield memory
     if facts.backup_s is not None and (age_s := facts.now_s - facts.backup_s) >= BACKUP_SECONDS:
@@ -344,7 +362,8 @@ def _of_memory(facts: Facts) -> Alarm | None:
         "Delete keys, set a TTL on more of them, or raise maxmemory if the machines have enough memory."
     )
     command = f"redis-cli {facts.cli_options} CONFIG SET maxmemory {(max(used, limit) * 5 // 4 >> 20) + 1}mb"
-    if facts.recent.refused:
+    # A full disk causes OOM errors too.
+    if facts.recent.refused and not report.progress.writes_refused_for:
         return _alarm("memory", "", "Memory is full: writes are refused", text, command, level="down")
     title = "Memory is full: keys are evicted" if facts.recent.evicted else "Memory is nearly full"
     return _alarm("memory", "", title, text, command)
@@ -360,13 +379,14 @@ def _oversized(name: str, report: Report) -> Alarm:
 
 
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
-    if (disk := report.disk) is not None and disk.free_bytes < DISK_MARGIN * disk.needed_bytes:
+    commands = [] if facts.supervisor == "kubernetes" else ["df -h"]
+    if report.progress.is_disk_full or report.progress.is_waiting_for_space:
+        yield _alarm("disk", name, f"The disk of {name} is full", _MAKE_ROOM, *commands)
+    elif (disk := report.disk) is not None and disk.free_bytes < DISK_MARGIN * disk.needed_bytes:
         text = (
             f"{human_size(disk.free_bytes)} are free, and the log and the next snapshot need "
-            f"{human_size(disk.needed_bytes)}. A full disk stops the node. Free up space on {name}'s machine, but do "
-            "not delete anything in wal/ or snapshots/."
+            f"{human_size(disk.needed_bytes)}. Without space, writes are refused. {_MAKE_ROOM}"
         )
-        commands = [] if facts.supervisor == "kubernetes" else ["df -h"]
         yield _alarm("disk", name, f"The disk of {name} is nearly full", text, *commands)
     if report.snapshot_failed:
         text = "No data is lost, but the Raft log grows until one succeeds. "

@@ -110,6 +110,11 @@ class Facts(Struct, frozen=True):
         return {member.name: member.report for member in self.members if member.report is not None}
 
     @property
+    def of_leader(self) -> Report:
+        """The leader's report, or an empty one."""
+        return self.reports.get(self.leader or "", Report())
+
+    @property
     def voters(self) -> list[MemberFacts]:
         """The voting members."""
         return [member for member in self.members if member.is_voter]
@@ -132,7 +137,7 @@ class Facts(Struct, frozen=True):
     @property
     def is_stalled(self) -> bool:
         """Whether a majority is up, but cannot commit."""
-        if any(member.progress.is_stalled for member in self.members if member.name == self.leader):
+        if self.of_leader.progress.is_stalled:
             return True
         # There may be no leader to say so, or one of an earlier version.
         voters = self.reachable_voters
@@ -145,6 +150,7 @@ class Facts(Struct, frozen=True):
         if self.is_stalled or not self.reaches_majority:
             return min(-1, len(able) - self.majority)
         names = {voter.name for voter in able if self.leader is None or _NOT_ACKNOWLEDGING.isdisjoint(voter.not_ready)}
+        names -= {voter.name for voter in able if voter.progress.is_disk_full}
         # Any voter may have to lead next, so count only voters that all reach each other.
         while ends := Counter(end for link in self.broken_links if names.issuperset(link[:2]) for end in link[:2]):
             names.remove(ends.most_common(1)[0][0])
@@ -161,7 +167,7 @@ class Facts(Struct, frozen=True):
         """Why clients are better off at another node. A fault that all nodes share is no reason."""
         reasons = []
         if self.own.progress.is_disk_hung and self.can_others_serve:
-            reasons.append("disk hung")
+            reasons.append("disk full" if self.own.progress.is_waiting_for_space else "disk hung")
         if self.leader != self.node and any({self.node, self.leader} == set(link[:2]) for link in self.broken_links):
             reasons.append("cannot reach the leader")
         return reasons

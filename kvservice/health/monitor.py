@@ -161,7 +161,7 @@ class Vitals:
         role = "leader" if name == facts.leader else "follower" if member.is_voter else "learner"
         if facts.leader is None and report is not None and report.role == "candidate":
             role = report.role
-        lag = 0 if name == facts.leader else facts.reports.get(facts.leader or "", Report()).lags.get(name)
+        lag = 0 if name == facts.leader else facts.of_leader.lags.get(name)
         is_compared = (group.agreement if name == facts.node else group.agreement_with(name)) != "unknown"
         last = report or self._roster.last_report(name)
         disk = report.disk if report else None

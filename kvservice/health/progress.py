@@ -82,10 +82,14 @@ class ProgressMeter:
         node = self._replica.node
         if isinstance(node, StartingNode):
             return NOT_WAITING
-        lag_s = self.lag().seconds
+        this_node, lag_s = self._replica.this_node, self.lag().seconds
         return Progress(
             sync_age_s=node.sync_age_ms // 1000,
             is_disk_hung=node.is_disk_hung,
+            is_disk_full=this_node.disk.is_full,
+            is_waiting_for_space=this_node.wal_stats.is_waiting_for_space,
+            writes_refused_for=this_node.disk.writes_refused_for,
+            is_limiting_clients=this_node.budget.is_limiting_clients,
             commit_age_s=node.commit_age_ms // 1000,
             is_stalled=node.is_stalled,
             lag_s=lag_s,

@@ -28,6 +28,13 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     sync_age_s: int = 0
     """For how long the log has had a write outstanding without finishing any."""
     is_disk_hung: bool = False
+    is_disk_full: bool = False
+    is_waiting_for_space: bool = False
+    """Whether even the reserve is used up, so that the log cannot be written at all."""
+    writes_refused_for: tuple[str, ...] = ()
+    """The members because of whose full disks writes that add data are refused."""
+    is_limiting_clients: bool = False
+    """Whether the memory budget has just slowed down, refused or disconnected a client."""
     commit_age_s: int = 0
     """For how long the log has had uncommitted entries without a commit."""
     is_stalled: bool = False
@@ -82,6 +89,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """The setting that names the file with that certificate, by purpose."""
     rotating: list[str] = []
     """The names of the settings that admit more callers while a credential is being changed."""
+    is_upgrade_held: bool = False
     is_peer_port_open: bool = False
     """Whether it listens beyond loopback with neither a cluster secret nor TLS."""
     sync_ms: int = 0

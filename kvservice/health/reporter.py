@@ -124,6 +124,7 @@ class Reporter:
             certificate_ends={purpose: int(expiry.end_s) for purpose, expiry in expiries},
             certificate_settings={purpose: expiry.setting for purpose, expiry in expiries},
             rotating=config.rotating,
+            is_upgrade_held=node.is_upgrade_held,
             is_peer_port_open=self.is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
@@ -159,7 +160,8 @@ class Reporter:
         total, _, free = shutil.disk_usage(self._snapshots)
         # Old log and old snapshots are dropped only when the next snapshot is complete.
         snapshot = max([path.stat().st_size for path in self._snapshots.glob("*.snap")], default=0)
-        self._disk = DiskSpace(free, total, snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes)
+        needed = snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes
+        self._disk = DiskSpace(free, total, max(needed, self._node.disk.needed_bytes))
 
     def _read_certificates(self) -> None:
         config, expiries = self._node.config, dict(self._expiries)

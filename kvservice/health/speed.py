@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvservice.health.facts import Facts
-from kvservice.health.report import Report
 from kvservice.health.traffic import latency_of
 
 SLOW_MS: Final = 50
@@ -76,7 +75,7 @@ def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
     # can be the cause of the other.
     is_single = len(facts.members) == 1
     syncs = {name: report.sync_ms - (0 if is_single else report.stall_ms) for name, report in reports if name in voters}
-    leader_stall_ms = facts.reports.get(facts.leader or "", Report()).stall_ms
+    leader_stall_ms = facts.of_leader.stall_ms
     disks = {name: ms for name, ms in syncs.items() if ms >= max(least_ms, leader_stall_ms / 2)}
     if len(disks) > max(0, facts.may_fail):
         what = "disk or CPU" if is_single and leader_stall_ms >= least_ms else "disk"

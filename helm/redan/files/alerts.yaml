@@ -73,7 +73,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The upgrade of Redan in {{ $labels.namespace }} is not finished
-          description: All nodes of {{ $labels.job }} run the new version, but its feature level is held back.
+          description: feature_level_max keeps the new features of {{ $labels.job }} off.
           runbook: "#an-upgrade-is-held"
       - alert: RedanQuorumAtRisk
         # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.

@@ -4,6 +4,7 @@ import re
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
@@ -135,6 +136,16 @@ ALARMS = [
         ["Writes are waiting for the disk or network of n2, n3"],
     ),
     ({"n2": STALLED}, []),
+    (
+        {"n1": replace(FULL, progress=Progress(writes_refused_for=("n2", "n3"))), "recent": Traffic(refused=1)},
+        ["No disk space on n2, n3: writes are refused", "Memory is nearly full"],
+    ),
+    (
+        {"count": 1, "n1": waiting(sync_age_s=6, is_disk_hung=True, is_waiting_for_space=True)},
+        ["Writes are waiting for the full disk of n1", "The disk of n1 is full"],
+    ),
+    ({"n2": waiting(is_limiting_clients=True)}, ["n2 limits its clients to save memory"]),
+    ({"n2": Report(is_upgrade_held=True)}, ["The upgrade is held"]),
     ({"n2": waiting(lag_s=5)}, ["n2 is far behind the leader"]),
     ({"n1": waiting(blocked_by="a script")}, ["n1 is blocked by a script"]),
     (cut("n1 n3") | {"gone": "n3", "n2": Report(hears=["n1", "n3"])}, ["n1 cannot reach n3"]),

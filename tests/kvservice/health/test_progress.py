@@ -31,6 +31,7 @@ from tests.kvservice.health.test_judging import HUNG, STALLED, cut, facts, lasti
         ({"n4": HUNG, "count": 4, "learners": "n4"}, 1, []),
         ({"n1": STALLED}, -1, []),
         ({"n2": saying("catching up")}, 0, []),
+        ({"n1": waiting(is_disk_full=True, writes_refused_for=("n1",))}, 0, []),
         (cut("n1 n2"), 0, []),
         (cut("n1 n2") | {"leader": "n2"}, 0, ["cannot reach the leader"]),
         (cut("n2 n1") | {"leader": "n2"}, 0, ["cannot reach the leader"]),
