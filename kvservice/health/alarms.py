@@ -54,7 +54,9 @@ class Kind(NamedTuple):
 KINDS: Final = {
     "no_majority": Kind(2, "the-majority-is-lost", "This node cannot reach a majority of the voters."),
     "no_leader": Kind(4, "writes-do-not-commit", "A majority is reachable, but no leader is elected."),
-    "writes_stalled": Kind(0, "writes-do-not-commit", "A majority is reachable, but has committed nothing for 5 s."),
+    "writes_stalled": Kind(
+        0, "writes-do-not-commit", "A majority is reachable, but has committed nothing for 5 to 7 s."
+    ),
     "disk_hung": Kind(0, "a-disk-hangs", "A member's disk has not finished a write of the log for 5 s."),
     "link_down": Kind(0, "a-link-is-down", "For 3 s, a member has not reached another one that is running."),
     "blocked": Kind(3, "commands-are-blocked", "Commands wait for a busy script, a long command or CLIENT PAUSE."),
@@ -196,7 +198,7 @@ def _of_progress(member: MemberFacts, facts: Facts) -> Iterator[Alarm]:
         yield _alarm("member_behind", name, f"{name} is far behind the leader", text)
     if links := [link for link in facts.broken_links if link.source == name]:
         title = f"{name} cannot reach {' and '.join(link.target for link in links)}"
-        text = "".join(f"{link.target} is running, but: {link.error}. " for link in links)
+        text = "".join(f"{link.target} is running. Last error: {link.error}. " for link in links)
         text += "Check the network between their peer ports in both directions, their certificates and their secrets."
         yield _alarm("link_down", name, title, text)
     if progress.is_limiting_clients:

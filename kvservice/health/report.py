@@ -38,7 +38,7 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     commit_age_s: int = 0
     """For how long the log has had uncommitted entries without a commit."""
     is_stalled: bool = False
-    """Whether the node is a leader that refuses writes because nothing commits."""
+    """Whether the node is a leader that has neither committed nor delivered a part of an entry for seconds."""
     lag_s: int = 0
     """For how long the node has known of a committed entry that it has not applied."""
     blocked_by: str = ""

@@ -76,7 +76,7 @@ def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
     is_single = len(facts.members) == 1
     syncs = {name: report.sync_ms - (0 if is_single else report.stall_ms) for name, report in reports if name in voters}
     leader_stall_ms = facts.of_leader.stall_ms
-    disks = {name: ms for name, ms in syncs.items() if ms >= max(least_ms, leader_stall_ms / 2)}
+    disks = {name: ms for name, ms in syncs.items() if ms >= max(min(least_ms, ALWAYS_SLOW_MS), leader_stall_ms / 2)}
     if len(disks) > max(0, facts.may_fail):
         what = "disk or CPU" if is_single and leader_stall_ms >= least_ms else "disk"
         cause = f"Writes are waiting for the {what} of {' and '.join(disks)}"

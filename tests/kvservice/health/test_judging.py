@@ -287,6 +287,7 @@ SPEEDS = [
     (SLOW | {"n1": Report(command_ms=70, stall_ms=70)}, "Long commands are blocking n1."),
     (SLOW | {"n1": SLOW_DISK, "n2": SLOW_DISK}, "Writes are waiting for the disk of n1 and n2."),
     (SLOW | {"n2": SLOW_DISK, "gone": "n3"}, "Writes are waiting for the disk of n2."),
+    ({"recent": taking(5000)} | dict.fromkeys(["n1", "n2"], Report(sync_ms=1048)), "the disk of n1 and n2."),
     (SLOW | {"n2": SLOW_DISK}, "The network or the load is the likely cause."),
     (SLOW | {"n1": Report(stall_ms=70)}, "n1 is short of CPU."),
     (SLOW | {"n1": Report(sync_ms=65, stall_ms=70), "n2": SLOW_DISK}, "n1 is short of CPU."),
