@@ -22,6 +22,7 @@ from kvservice.node.client_line import describe
 from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
 from kvservice.node.disk_state import DiskState
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
@@ -36,6 +37,7 @@ from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
+from replication.feature_level import NEWEST_LEVEL
 
 
 class ThisNode:
@@ -64,6 +66,7 @@ class ThisNode:
         self.disk = DiskState()
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
+        self.budget = MemoryBudget(config)
         self.buffers = ClientBuffers(config)
         """The memory of all clients' partly received commands and unsent replies."""
         self.calls: dict[int, Session] = {}
@@ -175,6 +178,11 @@ class ThisNode:
         """Notify the listeners that some settings have changed."""
         for listener in self.on_config_changed:
             listener(fields)
+
+    @property
+    def is_upgrade_held(self) -> bool:
+        """Whether this node's ``feature_level_max`` keeps the cluster below the newest level that it supports."""
+        return 0 < self.config.feature_level_max < NEWEST_LEVEL and self.machine.level < NEWEST_LEVEL
 
     @property
     def blocked_clients(self) -> int:
