@@ -27,7 +27,7 @@ OpenMode = Literal["read", "write", "create"]
 """read: must exist. write: must exist, read and write. create: read and write, emptied when it exists."""
 
 ZERO_SLICE_BYTES = 512 * 1024
-"""Zeros are written in slices of about 1 ms, so that a concurrent fdatasync waits no longer than that."""
+"""About 1 ms of writing."""
 
 _ZEROS = bytes(ZERO_SLICE_BYTES)
 
@@ -97,12 +97,12 @@ class Disk(Protocol):
 
 
 def write_zeros(disk: Disk, handle: int, start: int, end: int, wait_for_space: Callable[[], bool] = bool) -> None:
-    """Fill a range with real zeros, durably, in slices.
+    """Fill a range with real zeros. The caller syncs them.
 
     Real zeros rather than fallocate: a later fdatasync then has no extent to convert. Measured on ext4, 1 KiB write and
     fdatasync: 165 us into zeros, 200 us into fallocated space, 270 us when the file grows.
 
-    If the disk is full, a write is repeated for as long as ``wait_for_space`` returns True. A sync never is.
+    If the disk is full, a write is repeated for as long as ``wait_for_space`` returns True.
     """
     for offset in range(start, end, ZERO_SLICE_BYTES):
         count = min(ZERO_SLICE_BYTES, end - offset)
@@ -113,7 +113,6 @@ def write_zeros(disk: Disk, handle: int, start: int, end: int, wait_for_space: C
             except DiskFailed as error:
                 if error.errno not in NO_SPACE or not wait_for_space():
                     raise
-        disk.fdatasync(handle)
 
 
 def read_file(disk: Disk, path: Path, bytes_max: int) -> bytes:

@@ -244,7 +244,8 @@ class LogWriter:
                 else:
                     self._disk.pwritev(handle, (header, payload), offset)
                 self.frame_written(perf_counter() - started)
-                self.stats.steps += done < len(batch)
+                if done < len(batch):
+                    self.stats.count_step()
 
     def frame_of(self, batch: Sequence[Append]) -> FrameWrite | None:
         """Build a batch's frame without writing it. The caller writes it, then calls `frame_written`. Hot path.
@@ -356,12 +357,13 @@ class LogWriter:
         self.sync()
         sequence = self.segments[-1].sequence + 1
         prepared = self.take_prepared(sequence, self._next_capacity())
-        self.stats.steps += 1
+        self.stats.count_step()
         _, _, continued_crc = self._control_frame(KIND_CONTINUED)
         carried = self.newest.values()
         needed = HEADER_BYTES + len(padded(encode_records(carried))) + frame_bytes + CONTROL_ROOM_BYTES
         if needed > prepared.capacity:
-            capacity = -(-needed // PAGE_BYTES) * PAGE_BYTES
+            # With some room for what follows, so that the next write need not wait for another segment.
+            capacity = -(-(needed + needed // 16) // PAGE_BYTES) * PAGE_BYTES
             write_zeros(self._disk, prepared.handle, prepared.capacity, capacity, self.wait_for_space)
             self.stats.is_waiting_for_space = False
             prepared = prepared._replace(capacity=capacity)
@@ -369,13 +371,13 @@ class LogWriter:
         header = encode_header(self._salt, sequence, first_index, prepared.capacity, continued_crc, carried)
         self._disk.pwritev(prepared.handle, (header,), 0)
         self._disk.fsync(prepared.handle)
-        self.stats.steps += 1
+        self.stats.count_step()
         self._write_control(KIND_CONTINUED)
-        self.stats.steps += 1
+        self.stats.count_step()
         full = self._handle
         path = segment_path(self.directory, sequence, first_index)
         self._publish(prepared, SegmentFile(path, sequence, first_index), header)
-        self.stats.steps += 1
+        self.stats.count_step()
         self.replace_full(full, sequence + 1)
 
     def _publish(self, prepared: PreparedSegment, segment: SegmentFile, header: bytes) -> None:

@@ -292,9 +292,11 @@ def repair_tail(disk: Disk, handle: int, header: SegmentHeader, tail: Tail) -> N
     """Zero a torn tail, extend the file to its capacity, and make the remaining frames durable."""
     if tail.torn:
         write_zeros(disk, handle, tail.offset, tail.offset + tail.torn.length)
+        disk.fdatasync(handle)
     size = disk.size(handle)
     if size < header.capacity:
         write_zeros(disk, handle, size, header.capacity)
+        disk.fdatasync(handle)
     rewrite_tail(disk, handle, tail)
 
 

@@ -12,13 +12,14 @@ Leaves to the caller: never calling `request` and `take` at the same time.
 from collections.abc import Callable
 from contextlib import suppress
 from errno import EMFILE, ENFILE
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Final, NamedTuple
 
-from persistence.disk import Disk, write_zeros
+from persistence.disk import ZERO_SLICE_BYTES, Disk, write_zeros
 from persistence.errors import DiskFailed
 from persistence.reserve import NO_SPACE
 from persistence.segment import prepared_path
@@ -30,6 +31,10 @@ the cluster is better off with another leader.
 """
 FREE_DESCRIPTOR_POLL_SECONDS: Final = 0.02
 SPACE_POLL_SECONDS: Final = 0.1
+SLICE_SECONDS: Final = 0.005
+"""Zeros are synced slice by slice, so that they delay the log's own syncs only briefly. But that would limit the log to
+one slice per sync, so a sync covers one more slice for each of these that the quickest one has taken.
+"""
 
 
 class PreparedSegment(NamedTuple):
@@ -47,6 +52,7 @@ def prepare_segment(
     capacity: int,
     handle: int | None = None,
     wait_for_space: Callable[[], bool] = bool,
+    on_synced: Callable[[], object] = bool,
 ) -> PreparedSegment:
     """Create the file of the next segment, fill it with zeros, and sync it and its directory.
 
@@ -55,8 +61,17 @@ def prepare_segment(
     path = prepared_path(directory, sequence)
     if handle is None:
         handle = disk.open(path, "create")
-    write_zeros(disk, handle, 0, capacity, wait_for_space)
+    start, end, quickest_s = 0, ZERO_SLICE_BYTES, inf
+    while end < capacity:
+        write_zeros(disk, handle, start, end, wait_for_space)
+        began_s = monotonic()
+        disk.fdatasync(handle)
+        on_synced()
+        quickest_s = min(quickest_s, monotonic() - began_s)
+        start, end = end, end + ZERO_SLICE_BYTES * (1 + int(quickest_s / SLICE_SECONDS))
+    write_zeros(disk, handle, start, capacity, wait_for_space)
     disk.fsync(handle)
+    on_synced()
     disk.fsync_dir(directory)
     return PreparedSegment(handle, path, capacity)
 
@@ -169,7 +184,13 @@ class SegmentPreparer:
         assert opened == sequence, "segments are prepared in their order"
         self._ahead = None
         self._prepared = prepare_segment(
-            self._directory, self._disk, sequence, capacity, handle, self._work_and_wait_for_space
+            self._directory,
+            self._disk,
+            sequence,
+            capacity,
+            handle,
+            self._work_and_wait_for_space,
+            self._stats.count_step,
         )
         self._stats.is_waiting_for_space = False
         self._ready.set()

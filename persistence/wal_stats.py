@@ -34,6 +34,10 @@ class WalStats:
         self.is_waiting_for_space = False
         """Whether the next segment does not fit on the disk. Appends wait once the active one is full."""
 
+    def count_step(self) -> None:
+        """Count one of ``steps``; from any thread, since it only matters that the number changes."""
+        self.steps += 1
+
     def count_sync(self, seconds: float) -> None:
         """Count one sync and how long it took."""
         self.syncs += 1

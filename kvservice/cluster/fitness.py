@@ -33,7 +33,7 @@ SLOW_FOR_MS: Final = 10_000
 QUIET_MS: Final = 300_000
 RETRY_MS: Final = 5000
 """Between attempts to hand over, because writes wait during each."""
-STALLED_MS: Final = 20_000
+STALLED_MS: Final = 30_000
 """Without a commit for this long, writes are refused even though the disks of a majority make progress."""
 SLOW_SYNC_MS: Final = 1000
 SYNC_FACTOR: Final = 10

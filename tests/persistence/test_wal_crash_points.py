@@ -92,7 +92,7 @@ def survivors(disk: FaultyDisk, seed: int) -> Iterator[FaultyDisk]:
 @pytest.mark.parametrize("options", [SMALL, INTERVAL], ids=lambda options: options.fsync)
 def test_a_power_cut_at_every_call_loses_nothing_that_was_acknowledged(options: WalOptions, after: bool) -> None:
     count = changing_calls(options)
-    assert count > 60
+    assert count > 50
     for nth in range(1, count + 1):
         life = Life(options)
         life.disk.cut_power_at(nth, after=after)
