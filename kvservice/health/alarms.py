@@ -18,7 +18,7 @@ from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
 from kvservice.health.answers import Alarm, Level
 from kvservice.health.facts import Facts, MemberFacts, running
-from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, SCRIPT
+from kvservice.health.progress import CLIENT_PAUSE, LAG_SECONDS_MAX, LARGE_WRITE, SCRIPT
 from kvservice.health.report import Report
 from kvservice.health.speed import ALWAYS_SLOW_MS, slowness_of
 from kvservice.node.info_sample import human_size
@@ -59,7 +59,9 @@ KINDS: Final = {
     ),
     "disk_hung": Kind(0, "a-disk-hangs", "A member's disk has not finished a write of the log for 5 s."),
     "link_down": Kind(0, "a-link-is-down", "For 3 s, a member has not reached another one that is running."),
-    "blocked": Kind(3, "commands-are-blocked", "Commands wait for a busy script, a long command or CLIENT PAUSE."),
+    "blocked": Kind(
+        3, "commands-are-blocked", "Commands wait for a script, a long command, a large write or CLIENT PAUSE."
+    ),
     "member_behind": Kind(0, "a-node-is-not-ready", "A follower is 5 s or more behind the leader."),
     "removed": Kind(8, "a-node-is-not-ready", "This node was removed from the cluster."),
     "member_down": Kind(8, "one-node-is-down", "A member is not responding."),
@@ -93,7 +95,11 @@ _CERTIFICATES: Final = {
     "peers": ("peer_certificate", "peer_tls_cert"),
 }
 _MAKE_ROOM: Final = "Enlarge the volume or delete keys, but do not delete anything in wal/ or snapshots/."
-_UNBLOCK: Final = {CLIENT_PAUSE: "CLIENT UNPAUSE ends the pause", SCRIPT: "SCRIPT KILL or FUNCTION KILL ends it"}
+_UNBLOCK: Final = {
+    CLIENT_PAUSE: "CLIENT UNPAUSE ends the pause",
+    SCRIPT: "SCRIPT KILL or FUNCTION KILL ends it",
+    LARGE_WRITE: "other writes resume once a majority has received it",
+}
 
 
 class Alarms:

@@ -30,6 +30,8 @@ ERROR_LENGTH_MAX: Final = 200
 CLIENT_PAUSE: Final = "CLIENT PAUSE"
 SCRIPT: Final = "a script"
 LONG_COMMAND: Final = "a long command"
+LARGE_WRITE: Final = "a large write on its slow links"
+LARGE_WRITE_MS: Final = 3000
 _PATH: Final = re.compile(r"""(?<=: )(['"]).*\1|(?<!\w)/\S+""")
 """The file name of an OSError, or an absolute path."""
 
@@ -85,6 +87,7 @@ class ProgressMeter:
         if isinstance(node, StartingNode):
             return NOT_WAITING
         this_node, lag_s = self._replica.this_node, self.lag().seconds
+        is_sending = node.is_leader and node.commit_age_ms - node.progress_age_ms >= LARGE_WRITE_MS
         return Progress(
             sync_age_s=node.sync_age_ms // 1000,
             is_disk_hung=node.is_disk_hung,
@@ -95,7 +98,7 @@ class ProgressMeter:
             commit_age_s=node.commit_age_ms // 1000,
             is_stalled=node.is_stalled or (node.is_leader and node.progress_age_ms >= STALLED_MS),
             lag_s=lag_s,
-            blocked_by=self._blocked_by(lag_s),
+            blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
             link_errors={name: error for name in self._others() if (error := self._link_error(name))},
         )
 

@@ -42,7 +42,7 @@ class Progress(Struct, frozen=True, omit_defaults=True):
     lag_s: int = 0
     """For how long the node has known of a committed entry that it has not applied."""
     blocked_by: str = ""
-    """The command for which all others wait: CLIENT PAUSE, a script or a long command."""
+    """The command for which all others wait: CLIENT PAUSE, a script, a long command or a large write."""
     link_errors: dict[str, str] = {}
     """The last error of each link that does not work, by the member at its other end."""
 

@@ -124,6 +124,7 @@ def all_slow(trial: Trial) -> None:
     trial.slow_down_links(round_trip_s=ROUND_TRIP_S, megabits=MEGABITS)
     trial.delay_syncs(trial.nodes, 2)
     _write_largest_value(trial, trial.leader)
+    trial.expect_alarm("large write", [trial.leader])
     _fail_over(trial, 2 + ROUND_TRIP_S)
 
 

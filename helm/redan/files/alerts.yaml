@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Commands of Redan in {{ $labels.namespace }} are blocked
-          description: They wait for a script, a long command or CLIENT PAUSE. `redan ctl status` of {{ $labels.job }} names the node.
+          description: They wait for a script, a long command, a large write or CLIENT PAUSE. `redan ctl status` of {{ $labels.job }} names the node.
           runbook: "#commands-are-blocked"
       - alert: RedanMemberNotReady
         expr: max by (namespace, job, shard) (redan_alarms{alarm=~"member_behind|member_not_ready"}) > 0
