@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple
 from persistence.disk import Disk
 from persistence.errors import Damaged, DataDirIncompatible, DiskFailed
 from persistence.frame_index import FrameIndex, FramePlace
-from persistence.record import CONTROL_KIND_MIN, KIND_CONTINUED, KIND_ENTRY, KIND_SEAL, WalRecord, decode_records
+from persistence.record import CONTROL_KIND_MIN, KIND_CONTINUED, KIND_ENTRY, KIND_SEAL, Frame, WalRecord, decode_records
 from persistence.recovery import (
     chain_frames,
     check_link,
@@ -268,18 +268,37 @@ class _Examination:
         )
 
 
-def surviving_records(directory: Path, disk: Disk) -> Iterator[WalRecord]:
-    """Yield the records of every intact frame in segment order, skipping any damage in between.
+def surviving_records(directory: Path, disk: Disk, salt: bytes | None = None) -> Iterator[WalRecord | None]:
+    """Yield the records of every intact frame in segment order, and None wherever frames are missing in between.
 
     This salvages information from a damaged log; the result is not a valid log. A read error skips the rest of that
-    file. Raises `DiskFailed` if the directory cannot be listed.
+    file. ``salt`` is used if no header is intact. Raises `DiskFailed` if the directory cannot be listed.
     """
     segments, prepared = list_segments(directory, disk)
     files = [*segments, *(SegmentFile(path, int(path.stem, 16), 0) for path in prepared)]
-    salt = next((header.salt for file in files if (header := _header_if_whole(disk, file)) is not None), None)
-    for file in files:
-        with suppress(DiskFailed):
-            yield from _surviving_in(disk, file, salt)
+    headers = [_header_if_whole(disk, file) for file in files]
+    salt = next((header.salt for header in headers if header is not None), salt)
+    if salt is None:
+        return
+    crc: int | None = None
+    is_continued = False
+    for file, header in zip(files, headers, strict=True):
+        if header is not None:
+            yield from header.carried
+            if crc in (None, header.previous_crc):
+                crc, is_continued = header.crc, False
+        # A frame's checksum depends only on the salt and the segment number, so no header is needed to check it.
+        assumed = SegmentHeader(salt, file.sequence, 0, 0, 0, (), 0, HEADER_BYTES)
+        try:
+            for frame, records in _surviving_in(disk, file, header or assumed):
+                if frame.previous_crc != crc:
+                    yield None
+                crc, is_continued = frame.crc, bool(records) and records[0].kind == KIND_CONTINUED
+                yield from (record for record in records if record.kind < CONTROL_KIND_MIN)
+        except DiskFailed:
+            yield None
+    if is_continued:
+        yield None
 
 
 def _header_if_whole(disk: Disk, file: SegmentFile) -> SegmentHeader | None:
@@ -292,20 +311,11 @@ def _header_if_whole(disk: Disk, file: SegmentFile) -> SegmentHeader | None:
     return None
 
 
-def _surviving_in(disk: Disk, file: SegmentFile, salt: bytes | None) -> Iterator[WalRecord]:
-    header = _header_if_whole(disk, file)
-    if header is None:
-        if salt is None:
-            return
-        # A frame's checksum depends only on the salt and the segment number, so no header is needed to check it.
-        header = SegmentHeader(salt, file.sequence, 0, 0, 0, (), 0, HEADER_BYTES)
-    yield from header.carried
+def _surviving_in(disk: Disk, file: SegmentFile, header: SegmentHeader) -> Iterator[tuple[Frame, list[WalRecord]]]:
     handle = disk.open(file.path, "read")
     try:
         for frame in find_frames(disk, handle, header, HEADER_BYTES):
             with suppress(ValueError):
-                for record in decode_records(frame.payload):
-                    if record.kind < CONTROL_KIND_MIN:
-                        yield record
+                yield frame, decode_records(frame.payload)
     finally:
         disk.close(handle)

@@ -42,7 +42,7 @@ def salvage(directory: Path, disk: Disk) -> Salvaged:
     """Read the intact records of the log in ``directory``. Raises DiskFailed if it cannot be listed."""
     last_term, last_index, commit_index = 0, 0, 0
     hard_state = HardState(0, "")
-    for record in surviving_records(directory, disk):
+    for record in filter(None, surviving_records(directory, disk)):
         if record.kind == ENTRY_RECORD:
             last_term, last_index = max((last_term, last_index), (decode_entry(record).term, record.index))
         elif record.kind == RESTART_RECORD:
