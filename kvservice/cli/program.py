@@ -1,8 +1,8 @@
 """The `redan` command line, except for the part that starts a server (kvservice.cli.settings).
 
 Guarantees: exit codes are 0 success, 1 failure, 2 invalid usage or settings, 3 data directory damaged or in use, 4 an
-    import that skipped keys. `restore` creates a data directory, and only `recover` modifies one; without `--yes` it
-    only truncates a torn tail. A closed output pipe (`redan log DIR | head`) ends a command quietly.
+    import that skipped keys. `restore` creates a data directory, and only `recover` modifies its data; without `--yes`
+    it only truncates a torn tail. A closed output pipe (`redan log DIR | head`) ends a command quietly.
 Leaves to the caller: kvservice.__main__ dispatches `redan serve` itself, to avoid this module's imports.
 """
 
@@ -193,6 +193,24 @@ def recover(
 
     _require_directory(directory)
     raise typer.Exit(recover_command(directory, name, is_confirmed=yes, point=at))
+
+
+@app.command(epilog=examples("redan reset-admin ./data --user admin --password-file new-password"))
+def reset_admin(
+    directory: DataDirectory,
+    user: Annotated[str, typer.Option("--user", metavar="NAME", help="User to reset or create.", show_default=False)],
+    password_file: Annotated[
+        Path, typer.Option("--password-file", metavar="FILE", help="File with the new password.", show_default=False)
+    ],
+    timeout: Annotated[
+        float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="How long to wait for the node.")
+    ] = 30.0,
+) -> None:
+    """Give one user a new password and all permissions, through the data directory of a running node."""
+    from kvservice.cli.reset_admin import reset_admin_command
+
+    _require_directory(directory)
+    raise typer.Exit(reset_admin_command(directory, user, password_file, timeout))
 
 
 @app.command(epilog=examples("redan simulate --seed 7", "redan simulate --seed 1000 --runs 100"))

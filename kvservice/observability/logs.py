@@ -93,6 +93,7 @@ class Event(StrEnum):
         "The TLS files for client connections were replaced, and the new ones are in use.",
     )
     USERS_LOADED = "users_loaded", "The users in `aclfile` have replaced the cluster's users."
+    ADMIN_RESET = "admin_reset", "`redan reset-admin` has given this user a new password and all permissions."
     USERS_NOT_LOADED = "users_not_loaded", "A file of users is unreadable or invalid. The users are unchanged."
     USER_RULES_DAMAGED = (
         "user_rules_damaged",
@@ -155,7 +156,8 @@ class Event(StrEnum):
     QUARANTINE_ENDED = "quarantine_ended", "This node has caught up, and its quarantine is over."
     DAMAGE_SET_ASIDE = (
         "damage_set_aside",
-        "Damaged files were moved into `damaged/`, and the data is restored from another copy. Check the disk.",
+        "Files were moved into `damaged/` because some are damaged. They may be the last copy of the data, so keep "
+        "them until the node is ready again. Check the disk.",
     )
     LEADER_CHANGED = "leader_changed", "The leader or the term has changed."
     LEADERSHIP_HANDED_OVER = (

@@ -24,21 +24,26 @@ import aiofiles
 import aiofiles.os
 import msgspec
 
-from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
+from kvservice.commands.internal.users import ALWAYS, IF_NEW, USER, USERS
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
-from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, users_of
+from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable, user_of, users_of
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.table import CommandTable
+from kvservice.protocol.table import Args, CommandTable
+from kvservice.security.admin_reset import ResetRequest, read_requests
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+from persistence.disk import RealDisk
+from persistence.errors import StorageError
 from persistence.portable import sync_file
 from replication.feature_level import NEWEST_LEVEL
 
 KEPT_NAME: Final = "USERS"
 LOOK_SECONDS: Final = 1.0
+RESET_LOOK_SECONDS: Final = 2.0
+"""Short for an operator who waits, and adds only one wake-up a second to an idle node."""
 POLL_SECONDS: Final = 0.02
 """Polling interval while the node waits for its log."""
 APPLIED_SECONDS: Final = 2.0
@@ -94,10 +99,11 @@ class UserFiles:
             rights.expect(users)
 
     def start(self) -> None:
-        """Start maintaining the copy and watching the aclfile."""
+        """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
         self._spawn(self._keep())
         self._spawn(self._forget_lost_copy())
         self._spawn(self._watch(self._aclfile))
+        self._spawn(self._watch_resets())
 
     def stop(self) -> None:
         """Cancel the background tasks."""
@@ -108,6 +114,51 @@ class UserFiles:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+    async def _change(self, command: Args) -> int:
+        """Commit a command that changes users, and return its reply. Raise RedanError."""
+        answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
+        self._replica.this_node.change_shared(command, answer.put_nowait)
+        [reply] = await answer.get()
+        if isinstance(reply, ErrorReply):
+            raise reply.cause
+        assert isinstance(reply, int)
+        return reply
+
+    async def _until_everywhere(self) -> None:
+        is_everywhere = asyncio.Event()
+        self._replica.this_node.await_users(self._rights.revision, is_everywhere.set)
+        await is_everywhere.wait()
+
+    # -- redan reset-admin ---------------------------------------------------------------------------------------------
+
+    async def _watch_resets(self) -> None:
+        # A file that cannot be removed must not undo later changes of its user.
+        done: set[ResetRequest] = set()
+        while True:
+            await asyncio.sleep(RESET_LOOK_SECONDS)
+            # The users of a changed aclfile would undo a reset, so they go first.
+            if not self._is_ready() or self._at_start is not None:
+                continue
+            requests = await asyncio.to_thread(read_requests, self._replica.config.data_dir)
+            done.intersection_update(requests)
+            for request in requests:
+                try:
+                    if request not in done and await self._reset(request):
+                        done.add(request)
+                        await asyncio.to_thread(_remove_durably, request.path)
+                except (RedanError, StorageError, OSError) as error:
+                    log.warning(Event.USERS_NOT_LOADED, error=f"{request.path}: {error}")
+
+    async def _reset(self, request: ResetRequest) -> bool:
+        """Return whether the user was reset; not if another change of it came first. Raise RedanError."""
+        rules = user_of(self._replica.table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
+        if not await self._change([USER, request.user, self._rights.rules_of(request.user), rules]):
+            return False
+        log.warning(Event.ADMIN_RESET, user=request.user.decode("utf-8", "replace"))
+        await _until_applied(lambda: self._rights.rules_of(request.user) == rules)
+        await self._until_everywhere()
+        return True
 
     # -- the node's copy -----------------------------------------------------------------------------------------------
 
@@ -172,20 +223,8 @@ class UserFiles:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
         if (level := self._replica.machine.level) < NEWEST_LEVEL:
             await asyncio.to_thread(_check_level, self._replica.table, users, level)
-        answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
-        self._replica.this_node.change_shared(
-            [USERS, when, *(word for user in users.items() for word in user)], answer.put_nowait
-        )
-        [revision] = await answer.get()
-        if isinstance(revision, ErrorReply):
-            raise revision.cause
-        assert isinstance(revision, int)
-        for _ in range(round(APPLIED_SECONDS / POLL_SECONDS)):
-            if self._table.revision >= revision:
-                break
-            await asyncio.sleep(POLL_SECONDS)
-        else:
-            raise CommitTimeout
+        revision = await self._change([USERS, when, *(word for user in users.items() for word in user)])
+        await _until_applied(lambda: self._table.revision >= revision)
         self._seen, self._at_start = fingerprint(users), None
         self._rights.use(self._table.rules, self._table.revision)
         log.info(Event.USERS_LOADED, users=len(users))
@@ -222,9 +261,7 @@ class UserFiles:
                 f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             ) from None
         await self._propose(users, ALWAYS)
-        is_everywhere = asyncio.Event()
-        self._replica.this_node.await_users(self._rights.revision, is_everywhere.set)
-        await is_everywhere.wait()
+        await self._until_everywhere()
 
     async def _save(self, path: Path) -> None:
         users = await asyncio.to_thread(readable, self._replica.table, dict(self._rights.rules))
@@ -237,6 +274,19 @@ class UserFiles:
             raise RequestError(f"There was an error trying to save the ACLs. {path}: {why}") from None
         self._seen = fingerprint(users)
         self._changed.set()
+
+
+async def _until_applied(is_applied: Callable[[], bool]) -> None:
+    for _ in range(round(APPLIED_SECONDS / POLL_SECONDS)):
+        if is_applied():
+            return
+        await asyncio.sleep(POLL_SECONDS)
+    raise CommitTimeout
+
+
+def _remove_durably(path: Path) -> None:
+    path.unlink(missing_ok=True)
+    RealDisk().fsync_dir(path.parent)
 
 
 def _read_kept(path: Path) -> Kept:

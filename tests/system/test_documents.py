@@ -118,9 +118,9 @@ def test_the_examples_of_scripts_print_what_the_page_shows(tmp_path: Path) -> No
 
 
 def blocks_of_security() -> list[str]:
-    """Return the command that makes a user, the file of users, and the commands of TLS."""
+    """Return the command that makes a user, the file of users, the commands of TLS, and reset-admin."""
     blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
-    assert len(blocks) == 4, "a new block of the page needs a test"
+    assert len(blocks) == 5, "a new block of the page needs a test"
     return [block.strip() for block in blocks]
 
 

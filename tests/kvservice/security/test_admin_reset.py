@@ -1,0 +1,37 @@
+"""Only a plain file of the data directory's owner is a request to reset a user."""
+
+import os
+
+import pytest
+
+from kvservice.node.acl.rules import digest_of
+from kvservice.security.admin_reset import PREFIX, read_requests, write_request
+
+
+def test_links_pipes_and_unfinished_files_are_not_requests(tmp_path):
+    (tmp_path / "META").touch()
+    request = write_request(tmp_path, b"admin", b"secret")
+    for name, link in (("symbolic", os.symlink), ("hard", os.link)):
+        (tmp_path / name).write_bytes(request.read_bytes())
+        link(tmp_path / name, tmp_path / f"{PREFIX}{name}")
+    os.mkfifo(tmp_path / f"{PREFIX}pipe")
+    (tmp_path / f"{PREFIX}unfinished").write_bytes(request.read_bytes()[:-1])
+    assert read_requests(tmp_path) == [(request, b"admin", digest_of(b"secret"))]
+    assert request.stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize("name", [b"", b"two words", b"line\nbreak", b"x" * 1025], ids=len)
+def test_an_invalid_name_is_refused(tmp_path, name):
+    with pytest.raises(ValueError, match="name of a user"):
+        write_request(tmp_path, name, b"secret")
+
+
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
+def test_a_request_of_root_counts_and_one_of_another_user_does_not(tmp_path):
+    (tmp_path / "META").touch()
+    os.chown(tmp_path / "META", 10001, -1)
+    request = write_request(tmp_path, b"admin", b"secret")
+    assert len(read_requests(tmp_path)) == 1
+    os.chown(request, 10002, -1)
+    assert read_requests(tmp_path) == []
