@@ -48,6 +48,8 @@ class Introduction(NamedTuple):
     cluster_tls_address: str = ""
     databases: int = 0
     """The peer's ``databases``; 0 from a version below feature level 4."""
+    feature_level_max: int = 0
+    """The peer's ``feature_level_max``."""
 
 
 class NodeIdentity:
@@ -60,6 +62,7 @@ class NodeIdentity:
         "cluster_tls_address",
         "databases",
         "election_timeout_ms",
+        "feature_level_max",
         "grpc_address",
         "grpc_tls_address",
         "incarnation",
@@ -82,6 +85,7 @@ class NodeIdentity:
         read_mode: str = "",
         election_timeout_ms: int = 0,
         databases: int = 0,
+        feature_level_max: int = 0,
     ) -> None:
         # Addresses are host:port, as others reach this node. Incarnation: see Introduction.
         self.cluster_id = cluster_id
@@ -95,6 +99,7 @@ class NodeIdentity:
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
         self.databases = databases
+        self.feature_level_max = feature_level_max
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
         """Returns the cluster's feature level. Peers that do not support it are refused."""
 
@@ -118,6 +123,7 @@ class NodeIdentity:
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
+            feature_level_max=self.feature_level_max,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -159,6 +165,7 @@ class NodeIdentity:
             greeting.cluster_address,
             greeting.cluster_tls_address,
             greeting.databases,
+            greeting.feature_level_max,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

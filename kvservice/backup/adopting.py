@@ -108,7 +108,7 @@ async def _check(
     for number, source in new.items():
         planned = plan.shard(number)
         if planned is None or not planned.may_own:
-            raise UsageError(f"the plan does not use shard {number}; start it with an empty directory instead")
+            raise UsageError(f"the plan does not use shard {number}; keep its data, and start it on an empty directory")
         if planned.cluster_id != source.status.cluster_id:
             with suppress(NodeError):
                 old = (await sources.of(planned.cluster_id).find(with_members=True))[0]

@@ -31,8 +31,10 @@ import zstandard
 from kvservice.backup.catalog import Catalog, Gap, LogFile, Snapshot
 from kvservice.backup.errors import BackupError, DamageError, StoreError
 from kvservice.backup.store import Store
+from kvservice.commands.internal.feature_level import raising
+from persistence.snapshot_format import FORMAT_VERSION_LEVEL_1, HEADER
 from replication.core.messages import Entry
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 
 FORMAT: Final = 1
 PART_BYTES: Final = 8 << 20
@@ -53,7 +55,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
 
     format: int
     feature_level: int
-    """The feature level of the version that wrote it. An older version may not know the log's commands."""
+    """The feature level needed to read the target. While an upgrade is held, it is below that of the writer."""
     cluster_id: str
     archived_index: int = 0
     snapshot: Snapshot | None = None
@@ -68,6 +70,8 @@ class Archive:
         """As of the last ``load``, with what this process has written since."""
         self._folders: dict[str, dict[str, int]] = {}
         """The sizes of the files of each snapshot, by folder and name."""
+        self._level = LEVEL_4
+        """The highest feature level of the files that were seen. The layout itself is that of level 4."""
 
     # -- listing ------------------------------------------------------------------------------------------------------
 
@@ -123,6 +127,7 @@ class Archive:
         if manifest.cluster_id != catalog.cluster_id:
             catalog.damage.append(f"{name} belongs to another cluster, {manifest.cluster_id}")
             return None
+        self._level = max(self._level, manifest.feature_level)
         return manifest
 
     async def has_newest_snapshot(self) -> bool:
@@ -204,12 +209,16 @@ class Archive:
         """Store a snapshot's bytes from ``offset``, which is 0 or the result of ``stored_bytes``."""
         folder = snapshot.folder
         await self._put_manifest(f"{folder}/{UNFINISHED}", snapshot=snapshot)
+        if offset:
+            self._note_level_of_snapshot(await self._checked(next(iter(self._parts(snapshot)))))
         buffer = bytearray()
         async for piece in pieces:
             buffer += piece
             while buffer and len(buffer) >= min(PART_BYTES, snapshot.size_bytes - offset):
                 part = bytes(memoryview(buffer)[:PART_BYTES])
                 del buffer[:PART_BYTES]
+                if not offset:
+                    self._note_level_of_snapshot(part)
                 await self.store.put(f"{folder}/{offset:016d}-{_crc(part)}.part", part)
                 offset += len(part)
         self._folders[folder] = await self.store.sizes(folder)
@@ -221,8 +230,18 @@ class Archive:
         self.catalog.snapshots = sorted({*self.catalog.snapshots, snapshot})
         self.catalog.unfinished = [other for other in self.catalog.unfinished if other != snapshot]
 
+    def _note_level_of_snapshot(self, first_part: bytes) -> None:
+        if len(first_part) >= HEADER.size:
+            level = HEADER.unpack_from(first_part)[1] - FORMAT_VERSION_LEVEL_1 + OLDEST_LEVEL
+            self._level = max(self._level, min(level, NEWEST_LEVEL))
+
     async def write_log(self, entries: list[Entry]) -> None:
         """Store consecutive entries as one file."""
+        for level in range(self._level + 1, NEWEST_LEVEL + 1):
+            # A value that contains the command's name only makes an older version refuse the target.
+            command_name = raising(level)[0]
+            if any(command_name in entry.payload for entry in entries):
+                self._level = level
         content = zstandard.compress(msgspec.msgpack.encode((self.catalog.cluster_id, entries)), level=1)
         name, last = _log_name(entries, content), entries[-1]
         await self.store.put(name, content)
@@ -235,7 +254,7 @@ class Archive:
         insort(self.catalog.gaps, gap)
 
     async def _put_manifest(self, name: str, archived_index: int = 0, snapshot: Snapshot | None = None) -> None:
-        fields = msgspec.to_builtins(Manifest(FORMAT, NEWEST_LEVEL, self.catalog.cluster_id, archived_index, snapshot))
+        fields = msgspec.to_builtins(Manifest(FORMAT, self._level, self.catalog.cluster_id, archived_index, snapshot))
         await self.store.put(name, encode_checked(fields))
 
     # -- removing -----------------------------------------------------------------------------------------------------

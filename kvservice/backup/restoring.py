@@ -24,6 +24,7 @@ import aiofiles
 
 from kvservice.backup.archive import HEAD, Archive
 from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
+from kvservice.backup.data_directory import DataDirectory
 from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
@@ -54,7 +55,12 @@ class Restored(NamedTuple):
 
 
 async def restore(
-    archive: Archive, moment: Moment | None, path: Path, name: str, report: Report, seed: bytes | None = None
+    archive: Archive | DataDirectory,
+    moment: Moment | None,
+    path: Path,
+    name: str,
+    report: Report,
+    seed: bytes | None = None,
 ) -> Restored:
     """Restore ``moment``, or else the latest point, into a directory. Raises BackupError, StorageError, OSError.
 
@@ -71,7 +77,8 @@ async def restore(
         for span in spans:
             file = snapshot_path(path / "snapshots", span.snapshot.index, span.snapshot.term)
             try:
-                await _write_snapshot(archive, span.snapshot, file, membership.encode(alone), report)
+                if span.snapshot.index:
+                    await _write_snapshot(archive, span.snapshot, file, membership.encode(alone), report)
                 break
             except DamageError as error:
                 if span is spans[-1]:
@@ -130,7 +137,9 @@ def _restorable(catalog: Catalog) -> str:
     return f"restorable: {', '.join(map(str, catalog.spans())) or 'nothing'}"
 
 
-async def _write_snapshot(archive: Archive, snapshot: Snapshot, path: Path, members: bytes, report: Report) -> None:
+async def _write_snapshot(
+    archive: Archive | DataDirectory, snapshot: Snapshot, path: Path, members: bytes, report: Report
+) -> None:
     copy, done = SnapshotCopy(members), 0
     async with aiofiles.open(path, "wb", opener=open_private) as file:
         async for part in archive.read_snapshot(snapshot):
@@ -147,12 +156,13 @@ async def _write_snapshot(archive: Archive, snapshot: Snapshot, path: Path, memb
 
 
 async def _write_log(
-    archive: Archive, span: Span, moment: Moment, storage: Storage, report: Report, seed: bytes | None
+    archive: Archive | DataDirectory, span: Span, moment: Moment, storage: Storage, report: Report, seed: bytes | None
 ) -> Entry:
     """Write the entries up to the moment and the first entry of the new cluster; return the last old entry."""
     snapshot = span.snapshot
     last = Entry(snapshot.term, snapshot.index, EntryKind.NOOP, snapshot.stamp_ms, b"")
-    storage.restart(snapshot.index, snapshot.term)
+    if snapshot.index:
+        storage.restart(snapshot.index, snapshot.term)
     files = _files_up_to(span, moment)
     done, total = 0, sum(file.size_bytes for file in files)
     try:
@@ -165,7 +175,8 @@ async def _write_log(
                 last = wanted[-1]
                 await _append(storage, None, wanted)
             done += file.size_bytes
-            report.progress("restoring the log", done, total, "bytes")
+            if total:
+                report.progress("restoring the log", done, total, "bytes")
             if len(wanted) < len(entries):
                 break
     except DamageError as error:

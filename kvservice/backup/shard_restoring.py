@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Moment
+from kvservice.backup.data_directory import DataDirectory
 from kvservice.backup.errors import UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.shard_archive import ShardArchives
@@ -36,7 +37,7 @@ class Part(NamedTuple):
     """One data directory to restore."""
 
     shard: int
-    archive: Archive
+    archive: Archive | DataDirectory
     moment: Moment | None
     path: Path
     seed: bytes | None
@@ -73,7 +74,7 @@ async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) ->
         raise UsageError(f"{error}; the latest time of all shards is {format_time(latest_ms)}") from None
     if moment is None and archives.is_unfinished:
         report.warn(f"the last backup has not finished on all shards, so this restores {format_time(time_ms)}")
-    seed = b"%d %b" % (time_ms, os.fsencode(choice.restore_id) or os.urandom(16))
+    seed = _seed(time_ms, choice)
     is_split = choice.shard is None and len(shards) > 1
     return [
         Part(
@@ -83,6 +84,24 @@ async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) ->
         for shard in shards
         if choice.shard in (None, shard[0])
     ]  # fmt: skip
+
+
+def part_of_directory(directory: DataDirectory, choice: Choice, path: Path) -> Part:
+    """Return what to restore from a data directory, which holds a single shard. Raises UsageError."""
+    moment, seed = choice.moment, None
+    if choice.restore_id or (choice.shard is not None and not choice.is_alone):
+        if choice.shard is None or moment is None or not moment.is_time or not choice.restore_id:
+            raise UsageError(
+                "shards that are restored one by one need --shard, and the same --to-time and --restore-id"
+            )
+        if not directory.catalog.cluster_id:
+            raise UsageError("the directory's META does not name its cluster; use another node's, or --alone")
+        seed = _seed(moment.value, choice)
+    return Part(choice.shard or HOME, directory, moment, path, seed)
+
+
+def _seed(time_ms: int, choice: Choice) -> bytes:
+    return b"%d %b" % (time_ms, os.fsencode(choice.restore_id) or os.urandom(16))
 
 
 def newest_archive(archives: ShardArchives, number: int, moment: Moment | None) -> Archive:

@@ -102,6 +102,7 @@ def backup(
         "redan restore /backups/orders --data-dir new",
         "redan restore s3://backups/orders --data-dir new --to-time 2026-03-01T14:30:00Z",
         "redan restore /backups/orders --data-dir new --to-index 1041 --name host1",
+        "redan restore copy-of-data --data-dir new --to-index 1041",
     )
 )
 def restore(
@@ -128,7 +129,7 @@ def restore(
         bool, _option("--alone", None, "With --shard: to replace a lost shard, with `redan ctl shard adopt`.")
     ] = False,
 ) -> None:
-    """Create the data directory of a new cluster from a backup, by default at its latest point in time."""
+    """Create the data directory of a new cluster from a backup or a copy of a data directory, by default in full."""
     if alone and (shard is None or restore_id):
         refuse("--alone needs --shard, and takes no --restore-id")
     if to_index is not None and to_time is not None:

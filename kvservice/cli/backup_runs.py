@@ -21,11 +21,12 @@ import typer
 
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Catalog
+from kvservice.backup.data_directory import DataDirectory, is_data_directory
 from kvservice.backup.errors import BackupError, DamageError, UsageError
 from kvservice.backup.report import Report, Unit, size_text
 from kvservice.backup.shard_archive import ShardArchives
-from kvservice.backup.shard_restoring import Choice, Part, newest_archive, parts_of
-from kvservice.backup.store import open_store
+from kvservice.backup.shard_restoring import Choice, Part, newest_archive, part_of_directory, parts_of
+from kvservice.backup.store import DirectoryStore, open_store
 from kvservice.backup.times import format_time
 from kvservice.backup.verifying import verify
 from kvservice.cli.complaint import complain
@@ -143,8 +144,12 @@ async def restore_into(path: Path, name: str, choice: Choice, if_empty: bool, ar
         report.say(f"{path} holds the data of a node already; nothing was restored")
         return
     await asyncio.to_thread(require_empty, path, RealDisk())
-    await _load(archive)
-    parts = await parts_of(archive, choice, path, report)
+    source = Path(archive.store.target)
+    if isinstance(archive.store, DirectoryStore) and await asyncio.to_thread(is_data_directory, source):
+        parts = [part_of_directory(await asyncio.to_thread(DataDirectory, source), choice, path)]
+    else:
+        await _load(archive)
+        parts = await parts_of(archive, choice, path, report)
     # The node that starts on DIR next would find no data there, and would begin an empty cluster.
     if if_empty and len(parts) > 1:
         raise UsageError(
@@ -177,7 +182,7 @@ async def _restore_part(part: Part, name: str, report: Report) -> str:
     except OSError as error:
         raise BackupError(f"{error.filename or part.path}: {error.strerror}") from None
     reached = f"index {restored.last_index} ({format_time(restored.last_stamp_ms)})"
-    old_id = part.archive.catalog.cluster_id
+    old_id = part.archive.catalog.cluster_id or "(unknown)"
     report.say(f"restored cluster {old_id} at {reached} as the new cluster {restored.cluster_id}")
     of_shard = f" --shard {part.shard} --home PEER_ADDR_OF_SHARD_0" if part.shard else ""
     return f"redan serve --data-dir {shlex.quote(str(part.path))} --name {name}{of_shard}"

@@ -10,7 +10,7 @@ C. Some are in a cluster that has this node as a member, but recorded another di
 disk. It starts in quarantine: it neither votes nor counts towards a quorum until it has caught up.
 D. Some are in a cluster that does not have this node as a member. The start is refused. It is also refused if another
 node of the same name answers.
-E. Otherwise the node waits and asks again.
+E. Otherwise the node waits and asks again. So do all fresh nodes if one of them has moved damaged data aside.
 
 B needs all answers because the directory may have been replaced between the questions of two founders, and then only
 one of them has recorded the present one. If a member stays silent and the others have a leader, the node chooses C
@@ -30,7 +30,7 @@ Leaves to the caller: making the cluster metadata durable before the node takes 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 import grpc
@@ -98,7 +98,7 @@ class Answer(NamedTuple):
     """Set only by a fresh node."""
     cluster_id: str
     configuration: Configuration
-    """From a fresh node, this is its ``initial_cluster``."""
+    """From a fresh node, this is its ``initial_cluster``, or empty if it may not found a cluster."""
     founders: Mapping[str, str]
     leader: str
     commit_index: int
@@ -140,6 +140,8 @@ def decide(
         return _follow(newcomer, first, settled, is_complete=is_complete, waited_seconds=waited_seconds)
     if newcomer.objection and newcomer.may_found:
         raise BootstrapRefused(newcomer.objection)
+    if _with_damage(received):
+        return None
     # Founders that disagree about the members would count different majorities.
     for answer in received:
         if answer.configuration != first:
@@ -152,6 +154,10 @@ def decide(
         return None
     founders = {answer.name: answer.directory_id for answer in received} | {newcomer.name: newcomer.directory_id}
     return ClusterMeta(founders[min(founders)], first, 0, founders)
+
+
+def _with_damage(answers: Iterable[Answer | None]) -> list[str]:
+    return [answer.name for answer in answers if answer and answer.is_fresh and not answer.configuration.members]
 
 
 def _follow(
@@ -214,6 +220,8 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
         if loop.time() - reminded >= REMIND_SECONDS:
             reminded = loop.time()
             missing = [f"{name} ({problems.get(name, '')})" for name, answer in answers.items() if answer is None]
+            damaged = _with_damage(answers.values()) + ([] if newcomer.may_found else [newcomer.name])
+            missing += [f"{name} (its data is in damaged/; restore from it if no member has any)" for name in damaged]
             log.info(Event.CLUSTER_AWAITED, missing=", ".join(missing), seconds=round(loop.time() - began))
         await asyncio.sleep(POLL_SECONDS)
 

@@ -4,6 +4,9 @@ The leader raises the level with a log entry, once every other member, voter or 
 greeting. A member's announcement stays valid until its next one, even while the member is down. From level 4 on,
 the leader keeps the cluster's number of databases at the fewest that a member has, in the same way.
 
+A member with ``feature_level_max`` counts as supporting no more than that, so one such member holds an upgrade, whoever
+leads. The greeting has it in a field of its own, because the member can still read a cluster that is already higher.
+
 A starting node waits before it serves (``settle``), so that a client's first command already finds the newest level:
 
 A. A sole member raises the level itself.
@@ -37,6 +40,11 @@ POLL_SECONDS: Final = 0.001
 log = Log("cluster")
 
 
+def allowed_level(supported: int, level_max: int) -> int:
+    """Return the level to which a member lets its cluster rise, given its ``feature_level_max``."""
+    return min(supported, level_max or supported)
+
+
 class Levels:
     """Watches the feature level on one node, and raises it if the node is the leader."""
 
@@ -47,13 +55,13 @@ class Levels:
         databases_of: Callable[[str], int],
         own: int = NEWEST_LEVEL,
     ) -> None:
-        # announced_by, databases_of: the level and the databases that a peer last announced; 0 if it has not greeted
-        # since this node started. own: the newest level that this node supports.
+        # announced_by, databases_of: the allowed level and the databases that a peer last announced; 0 if it has not
+        # greeted since this node started. own: the newest level that this node supports.
         self._replica = replica
         self._announced_by = announced_by
         self._databases_of = databases_of
         self._count = replica.machine.tables.of(DatabaseCount)
-        self._own = own
+        self._own = allowed_level(own, replica.config.feature_level_max)
         self._is_asked = False
         self._seen = OLDEST_LEVEL
 

@@ -22,7 +22,7 @@ from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.cut_off import CutOffDetector
-from kvservice.cluster.feature_level import Levels
+from kvservice.cluster.feature_level import Levels, allowed_level
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
@@ -94,8 +94,6 @@ class RaftGroup:
         # on_failed: called, possibly more than once, when a disk error has stopped the node.
         self.node: Node | None = None
         self.wal: Wal | None = None
-        self.is_unreadable = False
-        """Whether META was unreadable, in which case this directory must not found a cluster."""
         self._config = config
         self._directory = directory
         self._disk = disk
@@ -132,7 +130,7 @@ class RaftGroup:
             other_refusal=lambda: self._removal.refusal or self.shard_refusal(),
             crash_point=crash_point,
         )
-        self._levels = Levels(replica, self._level_announced_by, self._databases_announced_by)
+        self._levels = Levels(replica, self._level_allowed_by, self._databases_announced_by)
         peers.identity.cluster_level = lambda: replica.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
 
@@ -144,9 +142,7 @@ class RaftGroup:
         Raises BootstrapRefused, StorageError, OSError.
         """
         config, replica = self._config, self._replica
-        cluster_meta = await cluster_meta_of(
-            config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable
-        )
+        cluster_meta = await cluster_meta_of(config, self._directory, self._disk, self._peers)
         self._peers.enter(cluster_meta)
         opened = await self._loader.open(cluster_meta, self._start_log, self._until_durable)
         try:
@@ -314,6 +310,10 @@ class RaftGroup:
         introduction = self._peers.peers.introductions.get(peer)
         return introduction.feature_level if introduction is not None else 0
 
+    def _level_allowed_by(self, peer: str) -> int:
+        introduction = self._peers.peers.introductions.get(peer)
+        return allowed_level(introduction.feature_level, introduction.feature_level_max) if introduction else 0
+
     def _databases_announced_by(self, peer: str) -> int:
         introduction = self._peers.peers.introductions.get(peer)
         return introduction.databases if introduction is not None else 0
@@ -369,7 +369,7 @@ class RaftGroup:
     async def _replace_snapshot(self, path: Path | None, reason: str) -> None:
         try:
             if path is not None:
-                await asyncio.to_thread(set_aside_snapshots, self._directory, [path], reason)
+                await asyncio.to_thread(set_aside_snapshots, self._directory, self._disk, [path], reason)
             with suppress(RequestError):
                 self.snapshots.save()
         except StorageError as error:

@@ -12,7 +12,7 @@ aside and starts empty, in quarantine. If it knows no other member, it raises th
 snapshot that an older snapshot and the log can replace is just moved aside.
 
 Guarantees: the cluster metadata, and after damage the quarantine, are durable before anything else is done. Nothing is
-deleted.
+deleted or overwritten, and cluster/intact_data reads what was moved aside if no other member can restore it.
 Leaves to the caller: answering other nodes meanwhile (cluster/peer_plane), and the exit code.
 """
 
@@ -22,12 +22,12 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from time import time_ns
 from typing import Final, NamedTuple
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
@@ -36,7 +36,7 @@ from kvservice.settings.values import format_size
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from kvservice.state_machine.machine import Machine
-from persistence.data_dir import SALT_BYTES, DataDir, set_aside
+from persistence.data_dir import DAMAGED, SALT_BYTES, DataDir, set_aside
 from persistence.disk import Disk
 from persistence.errors import Damaged
 from persistence.segment import list_segments
@@ -81,7 +81,7 @@ class Opened(NamedTuple):
 
 
 def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
-    """Lock the directory, or create it; also return whether its META could not be read and was moved aside.
+    """Lock the directory, or create it; also return whether this start or an earlier one has moved its data aside.
 
     Raises StorageError, and BootstrapRefused if it is another node's.
     """
@@ -92,7 +92,7 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
         if len(config.initial_cluster) < 2 and not config.join:
             raise
         # Without META it is unknown what this node has acknowledged, so treat the disk as lost.
-        moved = set_aside(config.data_dir, disk, ["META", "wal", "snapshots"], _label())
+        moved = set_aside(config.data_dir, disk, ["META", "wal", "snapshots"], new_label(config.data_dir, disk))
         log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
         directory = _open(config, disk)
         is_unreadable = True
@@ -102,7 +102,8 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
         raise BootstrapRefused(
             f"{config.data_dir} belongs to the node {owner}, and this one is named {config.name}: a node keeps its name"
         )
-    return directory, is_unreadable
+    # A restart must not forget the damage, or the node would found an empty cluster with others that have lost theirs.
+    return directory, is_unreadable or bool(set_aside_data(directory.path, disk))
 
 
 def _open(config: Config, disk: Disk) -> DataDir:
@@ -119,15 +120,13 @@ def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
         raise Damaged(str(directory.path / "META"), 0, str(error)) from error
 
 
-async def cluster_meta_of(
-    config: Config, directory: DataDir, disk: Disk, plane: PeerPlane, *, is_unreadable: bool
-) -> ClusterMeta:
+async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane: PeerPlane) -> ClusterMeta:
     """Return this node's cluster metadata, creating it durably if needed. Raises BootstrapRefused, StorageError."""
     if (found := stored_cluster_meta(directory)) is not None:
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
-    newcomer = plane.newcomer(may_found=not is_unreadable)._replace(objection=_objection_to(config))
+    newcomer = plane.newcomer()._replace(objection=_objection_to(config))
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
@@ -141,6 +140,11 @@ async def cluster_meta_of(
         how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
     elif config.join:
         how, cluster_meta = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
+    elif not newcomer.may_found and len(config.initial_cluster) < 2:
+        raise BootstrapRefused(
+            f"the data of this node is in {directory.path / DAMAGED}: start it with its usual --initial-cluster or "
+            f"--join, or run `redan restore {directory.path} --data-dir NEW`"
+        )
     else:
         how, cluster_meta = "founded it", await bootstrap(newcomer, plane.first, plane.peers)
     if cluster_meta.is_quarantined:
@@ -198,7 +202,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
         )
         if damaged:
             paths = [Path(found.file) for found in damaged]
-            await scheduler.in_thread(set_aside_snapshots, directory, paths, "; ".join(map(str, damaged)))
+            await scheduler.in_thread(set_aside_snapshots, directory, disk, paths, "; ".join(map(str, damaged)))
         storage = opening.new_storage(wal)
         index, term = (meta.last_index, meta.last_term) if meta is not None else (0, 0)
         end = await scheduler.in_thread(storage.recover, index, term)
@@ -242,19 +246,15 @@ async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damag
     )
     # Record the fresh start first. After a crash in between, the next start finds the damage and moves it again.
     await scheduler.in_thread(directory.write_cluster_meta, meta_format.encode(anew), log_created=False)
-    moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], _label())
+    moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], new_label(directory.path, disk))
     log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
     return anew
 
 
-def set_aside_snapshots(directory: DataDir, paths: Sequence[Path], reason: str) -> None:
+def set_aside_snapshots(directory: DataDir, disk: Disk, paths: Sequence[Path], reason: str) -> None:
     """Move damaged snapshots aside, so that no node loads them. Blocks; raises DiskFailed."""
-    moved = directory.set_aside([f"{path.parent.name}/{path.name}" for path in paths], _label())
+    moved = directory.set_aside([f"{path.parent.name}/{path.name}" for path in paths], new_label(directory.path, disk))
     log.error(Event.DAMAGE_SET_ASIDE, error=reason, moved=", ".join(map(str, moved)))
-
-
-def _label() -> str:
-    return str(time_ns() // 1_000_000)
 
 
 def _settings_of(config: Config) -> Settings:

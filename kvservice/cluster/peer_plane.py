@@ -104,6 +104,8 @@ class PeerPlane:
         """Whether the port listens beyond loopback with neither a cluster secret nor TLS."""
         self.first = Configuration(())
         """The initial configuration from the settings, which is sent to the other founders."""
+        self.may_found = True
+        """False if the node has moved its data aside: a new, empty cluster would hide the loss."""
         self.on_met: Callable[[Introduction], None] = lambda _introduction: None
         """Called with a peer's greeting whenever a stream to or from it opens."""
         self.on_useless_snapshot: Callable[[Path | None, str], None] = lambda _path, _reason: None
@@ -119,6 +121,7 @@ class PeerPlane:
             read_mode=config.read_mode,
             election_timeout_ms=config.election_timeout_ms,
             databases=config.databases,
+            feature_level_max=config.feature_level_max,
         )
         secret = cluster_secret(config)
         aliases = Aliases(config.peer_domain, config.peer_alias_domain) if config.peer_alias_domain else None
@@ -187,9 +190,9 @@ class PeerPlane:
         """The address of the peer port."""
         return self._server.address
 
-    def newcomer(self, *, may_found: bool) -> Newcomer:
+    def newcomer(self) -> Newcomer:
         """Return how this node presents itself while it has no cluster."""
-        return Newcomer(self._config.name, self._directory_id, self._members.own.peer, may_found)
+        return Newcomer(self._config.name, self._directory_id, self._members.own.peer, self.may_found)
 
     def enter(self, cluster_meta: ClusterMeta) -> None:
         """Enter a cluster. Its metadata must be durable already."""
@@ -256,7 +259,8 @@ class PeerPlane:
         if cluster_meta is None:
             response.is_fresh = True
             response.fresh_cluster_id = self._directory_id
-            response.configuration = membership.encode(self.first)
+            # Without a member list, nodes of any version found no cluster with this one.
+            response.configuration = membership.encode(self.first) if self.may_found else b""
             return response
         response.asker_incarnation = self.servicer.incarnation_of(request.name)
         response.founders.update(cluster_meta.founders)

@@ -127,7 +127,7 @@ class Server:
         directory, is_unreadable = open_directory(self.config, self.disk)
         gc_policy.suspend()
         self._assemble(directory)
-        self.group.is_unreadable = is_unreadable
+        self.peers.may_found = not is_unreadable
         try:
             await self._bind()
             if await self._has_recovered():

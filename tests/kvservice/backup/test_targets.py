@@ -11,6 +11,10 @@ import pytest
 
 from kvservice.backup import archive
 from kvservice.backup.store import DirectoryStore
+from kvservice.commands.internal.feature_level import raising
+from kvservice.protocol.encoding import encode_command
+from replication.core.messages import Entry, EntryKind
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL
 from tests.harness.backups import back_up, listed, redan, redan_running, restored
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
@@ -195,3 +199,13 @@ def test_what_is_no_target_is_refused_and_left_alone(node: NodeProcess, tmp_path
     for target in ("", "gs://bucket", "s3:/bucket"):
         assert "a directory or s3://BUCKET/PREFIX" in redan("backups", "list", target, code=2)
     assert list(tmp_path.iterdir()) == [letter]
+
+
+async def test_a_target_needs_the_newest_version_only_from_the_entry_that_raises_the_level(tmp_path: Path) -> None:
+    levels = []
+    for index, command in enumerate([[b"PING"], raising(NEWEST_LEVEL), [b"PING"]], 1):
+        written = archive.Archive(DirectoryStore(tmp_path))
+        await written.load()
+        await written.write_log([Entry(1, index, EntryKind.COMMANDS, 1, encode_command(command))])
+        levels.append(archive.decode_checked(await written.store.get(archive.HEAD))["feature_level"])
+    assert levels == [LEVEL_4, NEWEST_LEVEL, NEWEST_LEVEL]
