@@ -25,7 +25,7 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta, recovery_point
-from kvservice.cluster.intact_data import IntactData, IntactSpan, find_intact_data, new_label
+from kvservice.cluster.intact_data import IntactSpan, find_intact_data, new_label
 from kvservice.settings.printable import printable
 from persistence.data_dir import DAMAGED, SALT_BYTES, DataDir, read_meta
 from persistence.disk import RealDisk
@@ -77,7 +77,7 @@ def recover_command(path: Path, name: str, *, is_confirmed: bool, point: str = "
         except DataDirInUse:
             # A pod cannot be stopped for a look at its volume.
             if (intact := find_intact_data(path, disk, meta.salt)).best:
-                _describe(_found_in(intact.best, cluster_meta), intact, cluster_meta, name)
+                _describe(_found_in(intact.best, cluster_meta), intact.loss, cluster_meta, name)
             raise
         with directory:
             return _recover(directory, disk, name, point, is_confirmed=is_confirmed)
@@ -97,17 +97,17 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, point: str, *, is_co
             pass
     except Damaged as damage:
         print(printable(f"{damage.file} is damaged at offset {damage.offset}: {damage.reason}"))
-    intact = find_intact_data(directory.path, disk, directory.salt)
-    if (best := intact.best) is None:
-        complain(
-            f"{directory.path} has no data to recover: {intact.loss or 'it is empty'}; use another node or a backup"
-        )
-        return EXIT_DATA_DIRECTORY
-    needs_rebuild = False
-    if found is None or best.log.path != directory.wal:
-        found, needs_rebuild = _found_in(best, cluster_meta), True
-        print(printable(f"the data is rebuilt from {_files_of(best)}; the present files are kept in {DAMAGED}/"))
-    _describe(found, intact, cluster_meta, name)
+    needs_rebuild, loss = False, ""
+    if found is None or not found.end.last_index or found.end.hard_state.quarantined or cluster_meta.is_quarantined:
+        intact = find_intact_data(directory.path, disk, directory.salt)
+        best, loss = intact.best, intact.loss
+        if best is None:
+            complain(f"{directory.path} has no data to recover: {loss or 'it is empty'}; use another node or a backup")
+            return EXIT_DATA_DIRECTORY
+        if found is None or best.log.path != directory.wal:
+            found, needs_rebuild = _found_in(best, cluster_meta), True
+            print(printable(f"the data is rebuilt from {_files_of(best)}; the present files are kept in {DAMAGED}/"))
+    _describe(found, loss, cluster_meta, name)
     if point and not _is_at(point, found, cluster_meta, name):
         complain(f"nothing was changed: the directory is not at the recovery point {point}")
         return EXIT_USAGE
@@ -115,7 +115,7 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, point: str, *, is_co
         complain("nothing was changed; add --yes to do it")
         return EXIT_USAGE
     if needs_rebuild:
-        _rebuild(directory, disk, cluster_meta, best.last_index)
+        _rebuild(directory, disk, cluster_meta, found.end.last_index)
     with _opened(directory, disk, cluster_meta) as (storage, found):
         alone = Configuration((name,), addresses={name: found.members.addresses.get(name, "")})
         _append(storage, found, name, alone)
@@ -210,7 +210,7 @@ def _is_at(point: str, found: Found, cluster_meta: ClusterMeta, name: str) -> bo
     return point == recovery_point(name, cluster_meta.cluster_id, index)
 
 
-def _describe(found: Found, intact: IntactData, cluster_meta: ClusterMeta, name: str) -> None:
+def _describe(found: Found, loss: str, cluster_meta: ClusterMeta, name: str) -> None:
     end = found.end
     print(printable(f"cluster {cluster_meta.cluster_id}, members {', '.join(found.members.members)}; this is {name}"))
     print(f"snapshot of entry {found.snapshot_index}, log up to entry {end.last_index} of term {end.last_term}")
@@ -221,8 +221,8 @@ def _describe(found: Found, intact: IntactData, cluster_meta: ClusterMeta, name:
             f"the last {uncertain} entries are not known here to have been committed; they are kept, so writes may "
             "appear that nobody was told about"
         )
-    if intact.loss:
-        print(f"{intact.loss}; those writes are lost, unless another node or a backup has them")
+    if loss:
+        print(f"{loss}; those writes are lost, unless another node or a backup has them")
     print("what other members acknowledged and this node never got is lost")
     if end.hard_state.quarantined:
         print("this node was in quarantine: its disk had lost entries that it had acknowledged, and they are lost too")

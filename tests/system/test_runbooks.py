@@ -96,6 +96,9 @@ def test_restore_and_recover_say_which_writes_damage_has_cost(tmp_path):
     [(loss, index)] = re.findall(r"(damaged or missing after entry (\d+))", refusal)
     with restored(node.data_dir, tmp_path / "new", "--to-index", index) as new:
         assert keys_of(new) == set(KEYS[:3])
+    # This log begins after a snapshot.
+    with restored(new.data_dir, tmp_path / "again") as again:
+        assert keys_of(again) == set(KEYS[:3])
     assert loss in redan("recover", node.data_dir, "--name", "n1", "--yes")
     with node:
         assert keys_of(node) == set(KEYS[:3])
