@@ -29,7 +29,7 @@ Tree::
     │   ├── ShardUnreachable    the shard that is needed cannot be reached, or has no plan
     │   ├── ShuttingDown        the node is shutting down
     │   ├── Overloaded          a bound on queued work is reached
-    │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted
+    │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted, or the disks are full
     │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── DeadlinePassed      the caller has given up, or is about to
@@ -282,6 +282,12 @@ class CutOff(NoLeader):
     default_text = "The cluster has no leader, or this node is cut off from it; connect to another node"
 
 
+class WritesStalled(NoLeader):
+    """The leader has committed nothing for some seconds. Clients handle that like an election."""
+
+    default_text = "No majority of the nodes can store writes; `redan ctl status` shows why"
+
+
 class ShardUnreachable(NotAppliedError):
     """The shard that is needed cannot be reached, or does not know yet which slots it owns."""
 
@@ -337,7 +343,7 @@ class RepliesTooLarge(NotAppliedError):
 
 
 class OutOfMemory(NotAppliedError):
-    """maxmemory is reached and nothing may be evicted."""
+    """maxmemory is reached and nothing may be evicted, or the disks are full."""
 
     resp_prefix = "OOM"
     grpc_status = "RESOURCE_EXHAUSTED"

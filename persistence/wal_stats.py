@@ -24,11 +24,15 @@ class WalStats:
         self.sync_seconds = 0.0
         self.sync_buckets = [0] * (DURATION_BUCKETS + 1)
         self._unseen_seconds: deque[float] = deque(maxlen=UNSEEN_SYNCS_MAX)
+        self.steps = 0
+        """Waits for the disk that have ended without completing an append. They tell a slow disk from a hung one."""
         self.segments = 0
         self.bytes_on_disk = 0
         self.base_bytes = 0
         """The size on disk when the log was opened, or last purged."""
         self.last_error = ""
+        self.is_waiting_for_space = False
+        """Whether the next segment does not fit on the disk. Appends wait once the active one is full."""
 
     def count_sync(self, seconds: float) -> None:
         """Count one sync and how long it took."""

@@ -48,6 +48,8 @@ class Introduction(NamedTuple):
     cluster_tls_address: str = ""
     databases: int = 0
     """The peer's ``databases``; 0 from a version below feature level 4."""
+    takes_pieces: bool = False
+    """Whether the peer takes long requests in pieces (replication/send_queue)."""
     feature_level_max: int = 0
     """The peer's ``feature_level_max``."""
 
@@ -123,6 +125,7 @@ class NodeIdentity:
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
+            takes_pieces=True,
             feature_level_max=self.feature_level_max,
         )
 
@@ -165,6 +168,7 @@ class NodeIdentity:
             greeting.cluster_address,
             greeting.cluster_tls_address,
             greeting.databases,
+            greeting.takes_pieces,
             greeting.feature_level_max,
         )
 

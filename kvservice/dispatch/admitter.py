@@ -28,7 +28,15 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
-from kvservice.errors import CutOff, OutOfMemory, Overloaded, RedanError, RequestError, TransactionAborted
+from kvservice.errors import (
+    CutOff,
+    OutOfMemory,
+    Overloaded,
+    RedanError,
+    RequestError,
+    TransactionAborted,
+    WritesStalled,
+)
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
@@ -125,6 +133,8 @@ class Admitter:
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
+        if error is None and status.node.is_stalled and (spec.is_write or spec.is_script):
+            error = WritesStalled()
         if error is None and spec.is_write and status.is_log_behind():
             # Backpressure: writes arrive faster than the log commits them.
             error = Overloaded()
@@ -136,15 +146,15 @@ class Admitter:
     def _refusal_of_leader(
         self, db: int, spec: CommandSpec, args: Args, *, is_queued: bool = False
     ) -> RedanError | None:
-        """Return why the leader refuses a write, or None: a value would grow too large, or memory is full."""
+        """Return why the leader refuses a write, or None: a value would grow too large, or there is no room."""
         replica = self._replica
         try:
             # A queued command runs at EXEC, when the value may have another length.
             if spec.check_growth is not None and not is_queued:
                 length = partial(length_of, replica.machine, replica.runner.wall_clock_ms(), db)
                 spec.check_growth(args, length, replica.admitted_writes.string_bytes_max)
-            if spec.deny_oom and replica.status.maxmemory and not replica.make_room([args], 0):
-                return OutOfMemory()
+            if spec.deny_oom and replica.status.is_room_limited:
+                return replica.refusal_for_room([args])
         except RequestError as refused:
             return refused
         except Exception as defect:
@@ -164,7 +174,7 @@ class Admitter:
     def reserve(self, spec: CommandSpec, args: Args, growth: Growth) -> tuple[CommandSpec, Args]:
         """Reserve memory for a write that need not wait for room. Return the write, or its refusal in its place."""
         replica, admitted = self._replica, self._replica.admitted_writes
-        if replica.router.is_forwarding or not (growth.sizes or (spec.deny_oom and replica.status.maxmemory)):
+        if replica.router.is_forwarding or not (growth.sizes or (spec.deny_oom and replica.status.is_room_limited)):
             return spec, args
         error = admitted.refusal(growth) if spec.deny_oom else None
         if error is None and spec.deny_oom and growth.added_bytes and admitted.is_full:
@@ -179,9 +189,11 @@ class Admitter:
         """Apply the leader's checks to a call that was admitted while another node was the leader."""
         specs, commands = [*call.specs], [*call.commands]
         for at, (spec, args) in enumerate(zip(call.specs, call.commands, strict=True)):
-            if not spec.is_write:
+            if self._status.node.is_stalled and (spec.is_write or spec.is_script):
+                specs[at], commands[at] = self._refused(spec, args, WritesStalled())
+            elif not spec.is_write:
                 continue
-            if (error := self._refusal_of_leader(call.db, spec, args)) is not None:
+            elif (error := self._refusal_of_leader(call.db, spec, args)) is not None:
                 specs[at], commands[at] = self._refused(spec, args, error)
             else:
                 specs[at], commands[at] = self.reserve(spec, args, self.growth_of(call.db, spec, args))

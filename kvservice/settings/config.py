@@ -265,7 +265,8 @@ class Config(BaseModel):
     )  # fmt: skip
     election_timeout_ms: Whole = _cluster(
         400, "How long a node waits without a message from the leader before it starts an election. The actual wait "
-        "is random, between this value and 1.5 times this value. Use the same value on every node.",
+        "is random, between this value and 1.5 times this value. It grows by itself on links with long round trips. "
+        "Use the same value on every node.",
         unit="milliseconds", ge=50, le=60_000,
     )  # fmt: skip
     leader_wait_ms: Whole = _cluster(
@@ -336,6 +337,10 @@ class Config(BaseModel):
     maxmemory: Size = _memory(
         0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",
         mutable=True, ge=0,
+    )  # fmt: skip
+    process_memory_max: Size = _memory(
+        0, "Memory limit for the whole process, to which it fits its queues and buffers; 0 = the limit of its cgroup "
+        "or machine.", unit="bytes", ge=0,
     )  # fmt: skip
     maxmemory_policy: EvictionPolicy = _memory(
         "noeviction", "Which keys are evicted at maxmemory, as in Redis. With noeviction, writes that need memory are "

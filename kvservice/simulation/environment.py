@@ -25,7 +25,7 @@ from kvservice.simulation.workloads import WORKLOADS
 from replication.core.membership import Configuration
 from replication.core.raft import Settings
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
-from replication.node import KEPT_BYTES
+from replication.retention import KEPT_BYTES
 
 H = TypeVar("H")
 """The type of the machines, which are defined in terms of this module."""
@@ -78,7 +78,7 @@ class Environment(ABC, Generic[H]):
         self._events: deque[tuple[int, str, tuple[object, ...]]] = (
             deque(maxlen=TRACED) if beside is None else beside._events
         )
-        self.tick_us, ticks = TICKS[0] if conditions.lease else random.choice(TICKS)
+        self.tick_us, ticks = TICKS[0] if conditions.lease or conditions.lasting_faults else random.choice(TICKS)
         self.outcome_timeout_ms = 50 * ticks.election_ticks_max
         """Five seconds of virtual time, expressed for a driver that counts every tick as 10 ms."""
         self.settings = self._settings(ticks, conditions)
@@ -90,6 +90,8 @@ class Environment(ABC, Generic[H]):
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
         self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
         """Usually 0: logs are short here, so with the real value a lagging node would never need a snapshot."""
+        self.log_room_bytes = KEPT_BYTES if seed % 3 else 0
+        """How much log may be kept for a peer that is catching up. With 0, the disks have no room for that."""
         self.maxmemory = MAXMEMORY if conditions.evicts else 0
         self.weather = random.choice(
             (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
@@ -101,6 +103,8 @@ class Environment(ABC, Generic[H]):
         # Leases are used only with the real tick length, so that they have their real duration.
         may_lease = self.tick_us == TICKS[0][0] and conditions.check_quorum is not False
         leases = may_lease and (random.random() < 0.4 if conditions.lease is None else conditions.lease)
+        if conditions.lasting_faults:
+            return ticks._replace(read_lease=leases)
         return ticks._replace(
             # Real nodes always use PreVote. Without it, a node with a short timeout and an old log keeps a node with a
             # long timeout from ever campaigning.
