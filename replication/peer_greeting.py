@@ -50,6 +50,8 @@ class Introduction(NamedTuple):
     """The peer's ``databases``; 0 from a version below feature level 4."""
     takes_pieces: bool = False
     """Whether the peer takes long requests in pieces (replication/send_queue)."""
+    feature_level_max: int = 0
+    """The peer's ``feature_level_max``."""
 
 
 class NodeIdentity:
@@ -62,6 +64,7 @@ class NodeIdentity:
         "cluster_tls_address",
         "databases",
         "election_timeout_ms",
+        "feature_level_max",
         "grpc_address",
         "grpc_tls_address",
         "incarnation",
@@ -84,6 +87,7 @@ class NodeIdentity:
         read_mode: str = "",
         election_timeout_ms: int = 0,
         databases: int = 0,
+        feature_level_max: int = 0,
     ) -> None:
         # Addresses are host:port, as others reach this node. Incarnation: see Introduction.
         self.cluster_id = cluster_id
@@ -97,6 +101,7 @@ class NodeIdentity:
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
         self.databases = databases
+        self.feature_level_max = feature_level_max
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
         """Returns the cluster's feature level. Peers that do not support it are refused."""
 
@@ -121,6 +126,7 @@ class NodeIdentity:
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
             takes_pieces=True,
+            feature_level_max=self.feature_level_max,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -163,6 +169,7 @@ class NodeIdentity:
             greeting.cluster_tls_address,
             greeting.databases,
             greeting.takes_pieces,
+            greeting.feature_level_max,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:
