@@ -62,7 +62,7 @@ def test_a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready(tmp_p
             cluster.ctl("transfer", "n1")
         wait_until_recovered(cluster)
         cluster.links.cut("n2", "n1")
-        # The leader's own connection ends later, when its pings stay unanswered.
+        # The reason becomes "no leader" when the leader's own connection ends because its pings stay unanswered.
         until(lambda: readyz(cluster["n2"])[0] == 503)
         title = "n1 cannot reach n2"
         answer_when(cluster["n3"], "cluster", lambda state: title in [alarm["title"] for alarm in state["alarms"]])
@@ -72,7 +72,7 @@ def test_a_follower_that_hears_the_leader_but_cannot_reach_it_is_not_ready(tmp_p
         assert "n2 is running" in printed
         assert "ctl remove" not in printed
         cluster.links.heal()
-        wait_until_recovered(cluster)
+        until(lambda: readyz(cluster["n2"])[0] == 200)
 
 
 @pytest.mark.parametrize(
