@@ -162,12 +162,21 @@ def overview(client: ClusterClient, endpoints: Sequence[str]) -> Overview:
     leading = [state for state in states if state.role == cluster_pb2.ROLE_LEADER]
     latest = max(leading, key=lambda state: int(state.term), default=None)
     peers = {peer.name: peer for peer in latest.peers} if latest is not None else {}
-    verdict = next((state.verdict for state in (latest or first, *states) if state.HasField("verdict")), None)
+    verdict = choose_verdict([state.verdict for state in (latest or first, *states) if state.HasField("verdict")])
     seen = Overview(first.cluster_id, latest.node if latest is not None else "", nodes, members, peers, [], verdict)
     if verdict is not None:
         correct_advice(verdict, nodes)
     seen.problems.extend(_problems(seen))
     return seen
+
+
+def choose_verdict(verdicts: list[cluster_pb2.Verdict]) -> cluster_pb2.Verdict | None:
+    """Return the first verdict, unless another one reports stalled writes, which an earlier version cannot see."""
+    return max(verdicts, key=lambda verdict: bool(_stalls(verdict)), default=None)
+
+
+def _stalls(verdict: cluster_pb2.Verdict) -> list[str]:
+    return [alarm.title for alarm in verdict.alarms if alarm.kind == "writes_stalled"]
 
 
 def correct_advice(verdict: cluster_pb2.Verdict, nodes: dict[str, Any]) -> None:
@@ -197,7 +206,7 @@ def _problems(seen: Overview) -> list[str]:
         found.append("no node that answers leads")
     # No other alarm counts: rolling restarts wait until there is no problem, and may be the remedy for that alarm.
     if seen.verdict is not None:
-        found += [alarm.title for alarm in seen.verdict.alarms if alarm.kind == "writes_stalled"]
+        found += _stalls(seen.verdict)
     found += [
         f"{name} has diverged from the leader: see docs/trouble.md"
         for name, peer in seen.peers.items()

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvservice.cluster.overview import Overview, _problems, correct_advice
+from kvservice.cluster.overview import Overview, _problems, choose_verdict, correct_advice
 from kvservice.health import inspection
 from kvservice.health.alarms import KINDS
 from kvservice.health.facts import BrokenLink
@@ -122,6 +122,14 @@ def test_status_advises_to_start_a_member_only_if_it_does_not_answer(scene, answ
 def test_of_all_alarms_only_stalled_writes_change_the_exit_code_of_status():
     verdict = cluster_pb2.Verdict(alarms=[{"kind": kind, "title": kind} for kind in KINDS])
     assert _problems(Overview("c", "n1", {}, {}, {}, [], verdict)) == ["writes_stalled"]
+
+
+def test_status_shows_the_verdict_of_the_leader_unless_only_a_follower_sees_that_writes_are_stalled():
+    leader, cut_off, stalled = (
+        cluster_pb2.Verdict(alarms=[{"kind": kind}]) for kind in ("slow", "no_majority", "writes_stalled")
+    )
+    assert choose_verdict([leader, cut_off]) is leader
+    assert choose_verdict([leader, cut_off, stalled]) is stalled
 
 
 async def test_listing_snapshots_on_a_hung_disk_takes_one_thread(tmp_path, monkeypatch):
