@@ -236,6 +236,10 @@ class DegradedEtcd(DegradedCluster, Etcd):
         options = ["--listen-client-urls", urls, "--log-level", "info"]
         return ["env", f"--chdir={self.folder}", *super().command(number), *options]
 
+    def start_node(self, number: int) -> None:
+        (self.folder / f"socket:{number}").unlink(missing_ok=True)
+        super().start_node(number)
+
     def put(self, number: int, key: bytes, value: bytes, timeout_s: float = CLIENT_TIMEOUT_S) -> None:
         # Any has the same encoding as a PutRequest with only a key and a value, so etcd's stubs are not needed.
         request = any_pb2.Any(type_url=key.decode(), value=value).SerializeToString()
