@@ -23,6 +23,7 @@ from tests.harness.waiting import TIMEOUT_S
 WRITERS: Final = 200
 VALUE_BYTES: Final = 10_000
 PIPELINE: Final = 20
+FILL_BATCH: Final = 500
 FREED_SHARE: Final = 0.02
 """Above maxmemory every SET is refused, which would be no load. This also leaves room for the checked writes."""
 LOADING_S_MAX: Final = 5 * TIMEOUT_S
@@ -45,8 +46,8 @@ def overload(trial: Trial, seconds: int) -> None:
 def _fill_to_maxmemory(cluster: DegradedRedan, node: int) -> int:
     """Write keys until they are refused, and delete the last few; return how many are left."""
     with cluster.client(node, TIMEOUT_S) as client:
-        for keys in range(0, POD_MIB_MAX * MIB // VALUE_BYTES, PIPELINE):
-            numbers = range(keys, keys + PIPELINE)
+        for keys in range(0, POD_MIB_MAX * MIB // VALUE_BYTES, FILL_BATCH):
+            numbers = range(keys, keys + FILL_BATCH)
             client.socket.sendall(b"".join(encode(b"SET", key_of(n), os.urandom(VALUE_BYTES)) for n in numbers))
             replies = [client.reply() for _ in numbers]
             if "maxmemory" in str(replies[-1]):

@@ -25,6 +25,8 @@ FAILOVER_ELECTIONS_MAX: Final = 4
 VOLUME_BYTES: Final = 8192 * MIB
 SMALL_VOLUME_BYTES: Final = 640 * MIB
 """Just large enough for an empty node to raise no alarm."""
+FILLED_VOLUME_BYTES: Final = 256 * MIB
+REFUSING_S: Final = 10.0
 
 
 class Situation(NamedTuple):
@@ -79,17 +81,10 @@ def two_hung_disks(trial: Trial) -> None:
 def full_volumes(trial: Trial) -> None:
     cluster, value = trial.cluster, os.urandom(MIB)
     trial.faults.callback(cluster.resize_volumes, VOLUME_BYTES)
+    cluster.resize_volumes(FILLED_VOLUME_BYTES)
     cluster.put(trial.leader, b"kept", value)
-    keys = []
-    for number in range(SMALL_VOLUME_BYTES // MIB):
-        if not cluster.put_anywhere(trial.nodes, key := b"filler:%d" % number, os.urandom(MIB)):
-            break
-        keys.append(key)
-    else:
-        raise NoEffectError("the volumes took more than their size")
-    trial.notes.append(f"full at {trial.elapsed_s:.0f} s, with {len(keys)} MiB")
-    trial.hold(trial.elapsed_s + 10)
-    trial.expect_alarm("disk")
+    keys = _fill_volumes(trial)
+    trial.expect_alarm("no disk space|is full")
     reads = list(cluster.ask_all(partial(cluster.get, key=b"kept")).values()).count(value)
     trial.expect(reads == len(trial.nodes), f"{reads} of the nodes answered a read")
     if reads < len(trial.nodes):
@@ -150,6 +145,21 @@ def throttled_follower(trial: Trial) -> None:
     _expect_others_undisturbed(trial)
 
 
+def _fill_volumes(trial: Trial) -> list[bytes]:
+    """Add keys until the refusals last, since a snapshot can make room again; return those that were written."""
+    keys, written_s = [], trial.elapsed_s
+    while trial.elapsed_s < written_s + REFUSING_S:
+        if len(keys) * MIB > FILLED_VOLUME_BYTES:
+            raise NoEffectError("the volumes took more than their size")
+        if trial.cluster.put_anywhere(trial.nodes, key := b"filler:%d" % len(keys), os.urandom(MIB)):
+            keys.append(key)
+            written_s = trial.elapsed_s
+        else:
+            time.sleep(0.5)
+    trial.notes.append(f"full at {written_s:.0f} s, with {len(keys)} MiB")
+    return keys
+
+
 def _fail_over(trial: Trial, write_s_min: float) -> None:
     """Expect the cluster to keep its leader, and to elect another one when that is killed."""
     since_s = time.monotonic()
@@ -205,7 +215,7 @@ def situations(overload_s: int, keys: int) -> dict[str, Situation]:
         "hung-leader-disk": Situation("A's disk hangs; bulk writes", hung_leader_disk),
         "two-hung-disks": Situation("B's and C's disks hang", two_hung_disks),
         "full-volumes": Situation(
-            f"Volumes of {SMALL_VOLUME_BYTES // MIB} MiB fill up; deletes 10 s later",
+            f"Volumes shrink to {FILLED_VOLUME_BYTES // MIB} MiB and fill up; deletes 10 s later",
             full_volumes,
             volume_bytes=SMALL_VOLUME_BYTES,
         ),
