@@ -55,6 +55,7 @@ from replication.log_time import LogTime
 from replication.outbox import Outbox
 from replication.ports import CrashPoint, EntryReader, LogStore, NoPeers, StateMachine, Transport
 from replication.replay import Replay
+from replication.retention import KEPT_BYTES, LogRetention
 from replication.waiters import Proposals, Reads, Refusal
 
 __all__ = ["OUTCOME_TIMEOUT_MS", "TICK_MS", "Node", "no_crash"]
@@ -72,8 +73,6 @@ HUNG_MS: Final = 5000
 """A disk that finishes nothing for this long counts as hung. Clients time out by then."""
 RECENT_MS: Final = 3000
 """For how long the duration of the last write describes the disk."""
-KEPT_BYTES: Final = 64 << 20
-"""Log kept beyond the snapshots for a peer, up or down, that lags by no more. Its restart then needs no snapshot."""
 
 LEADER = Role.LEADER
 CANDIDATE = Role.CANDIDATE
@@ -153,7 +152,7 @@ class Node:
         self._storage = storage
         self.reader = reader
         self._on_damage = on_damage
-        self._kept_bytes = kept_bytes
+        self._retention = LogRetention(storage.bytes_from, kept_bytes)
         self._large_bytes = large_bytes
         self._outcome_ticks = outcome_timeout_ms // TICK_MS
         self._ticks = 0
@@ -504,16 +503,22 @@ class Node:
         self.raft.transfer(to)
         self._advance()
 
-    def purge(self, before_index: int) -> None:
-        """Purge the log before an index that snapshots cover, except for entries that a slightly lagging peer needs."""
-        for progress in self.raft.progress.values():
-            wanted = progress.match + 1
-            if wanted < before_index and self._storage.bytes_from(wanted) <= self._kept_bytes:
-                before_index = wanted
+    @property
+    def base_index(self) -> int:
+        """The index after which the log has all entries."""
+        return self._log.base_index
+
+    def purge(self, before_index: int, room_bytes: int) -> None:
+        """Purge the log before an index that snapshots cover, except for up to ``room_bytes`` that peers need."""
+        before_index = self._retention.first_needed(self.raft.progress, before_index, room_bytes, self._ticks)
         if before_index > self._purged_before and not self.keeps_log:
             self._purged_before = before_index
             self._storage.purge(before_index)
             self._log.compact(before_index - 1)
+            for progress in self.raft.progress.values():
+                # The snapshot on its way is the newest, so the remaining log may well continue it.
+                if progress.pending_snapshot:
+                    progress.pending_snapshot = self._log.base_index
 
     # -- input from peers and the disk ---------------------------------------------------------------------------------
 
@@ -566,6 +571,8 @@ class Node:
         if self.is_stopped:
             return
         self._catch_up()
+        if not ok:
+            self._retention.transfer_failed(peer)
         self.raft.snapshot_sent(peer, ok)
         self._advance()
 
