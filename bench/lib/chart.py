@@ -15,6 +15,8 @@ STOP_SECONDS_MAX: Final = _VALUES["shutdown"]["drainSeconds"] + _VALUES["shutdow
 """What is left of the grace period when the node gets SIGTERM."""
 CHART_SETTINGS: Final = (
     f"--maxmemory={_VALUES['settings']['maxmemory']}",
+    # In a pod, the node reads this from its cgroup.
+    f"--process-memory-max={POD_MIB_MAX}mb",
     # As redan.memoryBounds in the chart's templates derives them.
     f"--script-memory-max={POD_MIB_MAX // 16}mb",
     f"--query-buffer-bytes-max={POD_MIB_MAX // 16}mb",
