@@ -11,7 +11,7 @@ Leaves to the caller: never calling `request` and `take` at the same time.
 
 from collections.abc import Callable
 from contextlib import suppress
-from errno import EMFILE, ENFILE
+from errno import EMFILE, ENFILE, ENOSPC
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
@@ -68,6 +68,8 @@ class SegmentPreparer:
         self.busy = False
         self.is_closing = False
         """Set to end all waiting for space."""
+        self.has_room: Callable[[int], bool] = lambda _bytes: True
+        """Returns whether a segment of this size may be prepared now. It is called in the thread."""
         self._stats = stats
         self._directory = directory
         self._disk = disk
@@ -157,6 +159,9 @@ class SegmentPreparer:
             self._ahead = sequence, self._disk.open(prepared_path(self._directory, sequence), "create")
 
     def _prepare(self, sequence: int, capacity: int) -> None:
+        while not self.has_room(capacity):
+            if not self._work_and_wait_for_space():
+                raise DiskFailed("preparing a segment", str(self._directory), ENOSPC)
         deadline = monotonic() + FREE_DESCRIPTOR_SECONDS_MAX
         while self._ahead is None:
             try:

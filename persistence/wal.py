@@ -110,6 +110,10 @@ class Wal:
         self._preparer.start(self._writer.segments[-1].sequence + 1)
         self._commits = GroupCommit(self._writer, self._disk, self._preparer, loop, on_durable, self._fail, may_wait)
 
+    def limit_growth(self, has_room: Callable[[int], bool]) -> None:
+        """Make each new segment wait until ``has_room(size)`` is true. That is called in a background thread."""
+        self._preparer.has_room = has_room
+
     def append(self, records: Sequence[WalRecord], token: int) -> None:
         """Queue records that become durable together. Raises the `DiskFailed` that stopped the log, if one did.
 
@@ -168,6 +172,12 @@ class Wal:
         """The first index that the log may still hold: no entry before it is kept."""
         with self._writer.files_lock:
             return self._writer.segments[0].first_index
+
+    @property
+    def active_first_index(self) -> int:
+        """The first index of the segment that is being written."""
+        with self._writer.files_lock:
+            return self._writer.segments[-1].first_index
 
     @property
     def last_index(self) -> int:

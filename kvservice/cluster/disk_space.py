@@ -7,6 +7,7 @@ next snapshot, the reserve (persistence/reserve) and a margin for the writes bet
   that frees space.
 - Without room, the disk is *full*. The leader refuses writes that add data if its own disk is full, or if the voters
   with room are no majority. A minority of full disks stops no client, like any other failure of a minority.
+- Deletes still grow the log. If it would take the space of a snapshot that is about to shorten it, it waits for that.
 
 Guarantees: the event loop does not wait for the disk. Only admission depends on a disk, and never what an entry does. A
 member of an earlier version counts as having room.
@@ -86,12 +87,17 @@ class DiskSpace:
         self._fitness = fitness
         self._directory = directory
         self._disk = disk
+        assert disk.reserve is not None
+        self._reserve = disk.reserve
         self._spawn = spawn
         self._broadcast = broadcast
         self._is_measuring = self._was_waiting = False
         self._measured_s = 0.0
         self._appended_bytes = 0
         """The log's counter at the last measurement."""
+        self._snapshot_bytes = 0
+        """The estimated size of the next snapshot; 0 if it does not fit."""
+        wal.limit_growth(self._has_room_for_log)
         replica.status.on_leader_change.append(self.update)
 
     def tick(self) -> None:
@@ -121,12 +127,10 @@ class DiskSpace:
 
     def _read_usage(self) -> Usage:
         """Bring the reserve to its size, and measure. Runs in a thread."""
-        directory, disk, reserve = self._directory, self._disk, self._disk.reserve
-        assert reserve is not None
+        directory, disk, reserve = self._directory, self._disk, self._reserve
         total, _, free = shutil.disk_usage(directory)
         newest, *older = [file.path.stat().st_size for file in list_snapshots(directory, disk)] or [0]
-        names = [name for name in disk.listdir(directory) if name.endswith(TEMPORARY_SUFFIX)]
-        unfinished = sum((directory / name).stat().st_size for name in names)
+        unfinished = self._unfinished_bytes()
         # The segments of a new log are smaller than the setting.
         segment = min(self._replica.config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
         wanted = META_BYTES + min(2 * segment + newest // DELETES_SHARE, total // RESERVE_SHARE)
@@ -134,12 +138,30 @@ class DiskSpace:
         reserved, free = reserve.size_bytes, shutil.disk_usage(directory).free
         return Usage(total, free, reserved, wanted - reserved, newest, sum(older), unfinished)
 
+    def _unfinished_bytes(self) -> int:
+        names = [name for name in self._disk.listdir(self._directory) if name.endswith(TEMPORARY_SUFFIX)]
+        return sum((self._directory / name).stat().st_size for name in names)
+
+    def _has_room_for_log(self, size_bytes: int) -> bool:
+        """Return whether the log may grow, or must first wait for a snapshot. Runs in a thread."""
+        snapshots = self._snapshots
+        is_expected = snapshots.in_progress or (snapshots.can_start and snapshots.last_ok and self._has_full_segment())
+        if self._snapshot_bytes and is_expected:
+            with suppress(OSError, StorageError):
+                needed = size_bytes + self._snapshot_bytes - self._unfinished_bytes() + META_BYTES
+                return needed <= shutil.disk_usage(self._directory).free + self._reserve.size_bytes
+        return True
+
+    def _has_full_segment(self) -> bool:
+        """Return whether a new snapshot would make a log segment unnecessary."""
+        return self._wal.active_first_index > max(1, self._snapshots.last_index)
+
     def _judge(self, usage: Usage) -> None:
         state, snapshots, wal = self._state, self._snapshots, self._wal
         used, used_before = self._replica.machine.memory.used_bytes, snapshots.memory_bytes_at_last
         logged = wal.bytes_from(snapshots.last_index)
-        to_write = next_snapshot_bytes(usage.newest_snapshot, logged, used, used_before)
-        to_write = max(0, to_write - usage.unfinished_snapshot)
+        snapshot_bytes = next_snapshot_bytes(usage.newest_snapshot, logged, used, used_before)
+        to_write = max(0, snapshot_bytes - usage.unfinished_snapshot)
         margin = min(usage.total // MARGIN_SHARE, MARGIN_BYTES_MAX)
         needed = to_write + usage.reserve_missing + margin
         # Older snapshots count as room, because they are deleted before their space is needed.
@@ -149,18 +171,18 @@ class DiskSpace:
         state.appended_bytes_max = self._appended_bytes + (room + margin) // 2 if room < AMPLE_BYTES else None
         self._set_full(room <= (margin // 4 if state.is_full else 0), usage.free)
         if wal.stats.is_waiting_for_space and not self._was_waiting:
-            log.error(Event.LOG_WAITS_FOR_SPACE, directory=str(wal.directory))
+            log.warning(Event.LOG_WAITS_FOR_SPACE, directory=str(wal.directory))
         self._was_waiting = wal.stats.is_waiting_for_space
 
         # Even a peer that keeps up may need the last two segments.
         snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
-        snapshots.keeps_one = usage.free - needed < 2 * margin
-        fits = to_write <= usage.free + max(0, usage.reserved - META_BYTES)
-        assert self._disk.reserve is not None
-        self._disk.reserve.is_open_to_snapshots = fits
-        has_full_segment = logged > wal.bytes_from(wal.last_index + 1)
+        snapshots.keeps_one = usage.free - needed < 2 * margin or self._was_waiting
+        fits = to_write <= usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
+        self._reserve.is_open_to_snapshots = fits
+        self._snapshot_bytes = snapshot_bytes if fits else 0
         has_shrunk = used < used_before - used_before // SHRUNK_SHARE
-        snapshots.is_needed_for_space = room < 2 * margin and fits and (has_full_segment or has_shrunk)
+        is_short = room < 2 * margin or self._was_waiting
+        snapshots.is_needed_for_space = is_short and fits and (self._has_full_segment() or has_shrunk)
         self.update()
 
     def _set_full(self, is_full: bool, free_bytes: int) -> None:

@@ -202,8 +202,8 @@ class RaftGroup:
         """Apply what the log holds; see snapshots/replay."""
         assert self.node is not None
         await self._loader.replay()
-        await self.disk_space.measure()
         await self._levels.settle(self.node)
+        await self.disk_space.measure()
 
     def _start_log(self, opened: Opened) -> None:
         self.wal = opened.wal

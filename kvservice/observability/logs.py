@@ -118,7 +118,7 @@ class Event(StrEnum):
     DISK_FAILED = "disk_failed", "A write or sync failed. The node exits with code 3."
     DISK_FULL = "disk_full", "The node needs all its free space for the next snapshot and for deletes."
     DISK_HAS_ROOM = "disk_has_room", "The disk is no longer full."
-    LOG_WAITS_FOR_SPACE = "log_waits_for_space", "The reserve is used up, and the log cannot grow until space is freed."
+    LOG_WAITS_FOR_SPACE = "log_waits_for_space", "The log cannot grow until a snapshot or an operator frees space."
     DAMAGE_FOUND = (
         "damage_found",
         "A snapshot or an old part of the log is damaged, and the node uses other data instead. Run `redan verify`.",

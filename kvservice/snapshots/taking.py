@@ -174,6 +174,11 @@ class Snapshots:
         """Changes of keys that no snapshot holds."""
         return self._machine.key_changes - self._key_changes_at_last
 
+    @property
+    def can_start(self) -> bool:
+        """Whether a snapshot could start now, and would be newer than the last."""
+        return not self.is_suspended and self._writer is None and self._machine.index != self.last_index
+
     def loaded(self, index: int) -> None:
         """Note that the state is that of a snapshot which this process has not taken."""
         self.last_index = index
@@ -182,7 +187,7 @@ class Snapshots:
 
     def start_if_due(self) -> None:
         """Start a snapshot if enough log or time has gone by; call about ten times a second, between entries."""
-        if self.is_suspended or self._writer is not None or self._machine.index == self.last_index:
+        if not self.can_start:
             return
         config = self._config
         grown = self._wal_stats.appended_bytes - self._bytes_at_last

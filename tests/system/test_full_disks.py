@@ -49,8 +49,14 @@ def test_data_that_outgrows_the_disk_is_refused_until_keys_are_deleted(tmp_path:
         write(node.client(), keys * 4)
         with node.client() as client:
             keys += [key for key in map(str, range(KEYS_MAX)) if not refusal(client, key)]
+            # These are never refused, and their log would fill the disk twice.
+            deletes = client.pipeline(transaction=False)
+            for _ in range(2 * KEYS_MAX):
+                deletes.srem("none", bytes(VALUE_BYTES))
+                if len(deletes) == 5:
+                    assert deletes.execute() == [0] * 5
         assert len(keys) < KEYS_MAX // 2
-        assert not {"snapshot_failed", "log_waits_for_space"} & {event["event"] for event in node.events()}
+        assert "snapshot_failed" not in {event["event"] for event in node.events()}
         node.kill()
         with node.start().client() as client:
             assert client.delete(*keys) == len(keys)
