@@ -223,6 +223,10 @@ class Config(BaseModel):
         False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
         "ready until then. A single voter waits for two such learners.",
     )  # fmt: skip
+    feature_level_max: Whole = _cluster(
+        0, "Feature level above which the cluster is not raised while any member has this setting, so that an upgrade "
+        "can be rolled back; 0 = no limit.", ge=0, le=2**31 - 1,
+    )  # fmt: skip
     advertise_peer_addr: OptionalAddress = _cluster(
         None, "Address at which other nodes reach this one, if it differs from peer_addr. A host name is resolved "
         "again for each connection.",
@@ -333,6 +337,10 @@ class Config(BaseModel):
     maxmemory: Size = _memory(
         0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",
         mutable=True, ge=0,
+    )  # fmt: skip
+    process_memory_max: Size = _memory(
+        0, "Memory limit for the whole process, to which it fits its queues and buffers; 0 = the limit of its cgroup "
+        "or machine.", unit="bytes", ge=0,
     )  # fmt: skip
     maxmemory_policy: EvictionPolicy = _memory(
         "noeviction", "Which keys are evicted at maxmemory, as in Redis. With noeviction, writes that need memory are "
