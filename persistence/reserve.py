@@ -7,6 +7,7 @@ Leaves to the caller: choosing its size, and holding the lock of the data direct
 """
 
 import os
+import shutil
 from contextlib import suppress
 from errno import EDQUOT, ENOSPC
 from pathlib import Path
@@ -37,6 +38,11 @@ class Reserve:
             return self._path.stat().st_size
         except OSError:
             return 0
+
+    def measure(self) -> tuple[int, int]:
+        """Return the free and the reserved bytes of one moment. Blocks; raises OSError."""
+        with self._lock:
+            return shutil.disk_usage(self._path.parent).free, self.size_bytes
 
     def resize(self, size_bytes: int) -> None:
         """Reserve so much, if the disk allows it. Blocks."""

@@ -127,16 +127,20 @@ class DiskSpace:
 
     def _read_usage(self) -> Usage:
         """Bring the reserve to its size, and measure. Runs in a thread."""
-        directory, disk, reserve = self._directory, self._disk, self._reserve
-        total, _, free = shutil.disk_usage(directory)
-        newest, *older = [file.path.stat().st_size for file in list_snapshots(directory, disk)] or [0]
-        unfinished = self._unfinished_bytes()
+        total, _, free = shutil.disk_usage(self._directory)
         # The segments of a new log are smaller than the setting.
         segment = min(self._replica.config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
-        wanted = META_BYTES + min(2 * segment + newest // DELETES_SHARE, total // RESERVE_SHARE)
-        reserve.resize(min(wanted, reserve.size_bytes + free))
-        reserved, free = reserve.size_bytes, shutil.disk_usage(directory).free
+        wanted = META_BYTES + min(2 * segment + self._snapshot_sizes()[0] // DELETES_SHARE, total // RESERVE_SHARE)
+        # Taking all that is free would fail the writes that are under way.
+        self._reserve.resize(min(wanted, self._reserve.size_bytes + free // 2))
+        # In this order, a snapshot that grows or is renamed meanwhile does not make the disk look full.
+        free, reserved = self._reserve.measure()
+        unfinished = self._unfinished_bytes()
+        newest, *older = self._snapshot_sizes()
         return Usage(total, free, reserved, wanted - reserved, newest, sum(older), unfinished)
+
+    def _snapshot_sizes(self) -> list[int]:
+        return [file.path.stat().st_size for file in list_snapshots(self._directory, self._disk)] or [0]
 
     def _unfinished_bytes(self) -> int:
         names = [name for name in self._disk.listdir(self._directory) if name.endswith(TEMPORARY_SUFFIX)]
@@ -145,11 +149,11 @@ class DiskSpace:
     def _has_room_for_log(self, size_bytes: int) -> bool:
         """Return whether the log may grow, or must first wait for a snapshot. Runs in a thread."""
         snapshots = self._snapshots
-        is_expected = snapshots.in_progress or (snapshots.can_start and snapshots.last_ok and self._has_full_segment())
+        is_expected = snapshots.in_progress or (snapshots.can_start and self._has_full_segment())
         if self._snapshot_bytes and is_expected:
             with suppress(OSError, StorageError):
                 needed = size_bytes + self._snapshot_bytes - self._unfinished_bytes() + META_BYTES
-                return needed <= shutil.disk_usage(self._directory).free + self._reserve.size_bytes
+                return needed <= sum(self._reserve.measure())
         return True
 
     def _has_full_segment(self) -> bool:
@@ -178,8 +182,10 @@ class DiskSpace:
         snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
         snapshots.keeps_one = usage.free - needed < 2 * margin or self._was_waiting
         fits = to_write <= usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
-        self._reserve.is_open_to_snapshots = fits
-        self._snapshot_bytes = snapshot_bytes if fits else 0
+        # A running snapshot keeps the space that it was given: what has been written since is not part of it.
+        if not (snapshots.in_progress and self._snapshot_bytes):
+            self._reserve.is_open_to_snapshots = fits
+            self._snapshot_bytes = snapshot_bytes if fits else 0
         has_shrunk = used < used_before - used_before // SHRUNK_SHARE
         is_short = room < 2 * margin or self._was_waiting
         snapshots.is_needed_for_space = is_short and fits and (self._has_full_segment() or has_shrunk)

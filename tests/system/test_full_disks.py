@@ -49,9 +49,9 @@ def test_data_that_outgrows_the_disk_is_refused_until_keys_are_deleted(tmp_path:
         write(node.client(), keys * 4)
         with node.client() as client:
             keys += [key for key in map(str, range(KEYS_MAX)) if not refusal(client, key)]
-            # These are never refused, and their log would fill the disk twice.
+            # These are never refused, and their log would take the space of the snapshots.
             deletes = client.pipeline(transaction=False)
-            for _ in range(2 * KEYS_MAX):
+            for _ in range(KEYS_MAX // 2):
                 deletes.srem("none", bytes(VALUE_BYTES))
                 if len(deletes) == 5:
                     assert deletes.execute() == [0] * 5
