@@ -96,7 +96,7 @@ class DiskSpace:
         self._appended_bytes = 0
         """The log's counter at the last measurement."""
         self._snapshot_bytes = 0
-        """The estimated size of the next snapshot; 0 if it does not fit."""
+        """The space that the log leaves for the next snapshot; 0 if that does not fit anyway."""
         wal.limit_growth(self._has_room_for_log)
         replica.status.on_leader_change.append(self.update)
 
@@ -181,11 +181,13 @@ class DiskSpace:
         # Even a peer that keeps up may need the last two segments.
         snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
         snapshots.keeps_one = usage.free - needed < 2 * margin or self._was_waiting
-        fits = to_write <= usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
+        # The estimate errs upwards, so a snapshot is also tried, once, if it would fit by the memory alone.
+        likely = usage.newest_snapshot * min(used, used_before) // max(1, used_before) + max(0, used - used_before)
+        available = usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
+        fits = to_write <= available or (snapshots.last_ok and likely <= available)
         # A running snapshot keeps the space that it was given: what has been written since is not part of it.
-        if not (snapshots.in_progress and self._snapshot_bytes):
-            self._reserve.is_open_to_snapshots = fits
-            self._snapshot_bytes = snapshot_bytes if fits else 0
+        fits = self._reserve.is_open_to_snapshots = fits or (snapshots.in_progress and self._snapshot_bytes > 0)
+        self._snapshot_bytes = snapshot_bytes + margin if fits else 0
         has_shrunk = used < used_before - used_before // SHRUNK_SHARE
         is_short = room < 2 * margin or self._was_waiting
         snapshots.is_needed_for_space = is_short and fits and (self._has_full_segment() or has_shrunk)
