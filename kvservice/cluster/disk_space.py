@@ -46,6 +46,8 @@ AMPLE_BYTES: Final = 2 << 30
 AMPLE_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 5.0
 """The intervals between measurements of a disk with ample room, with and without writes."""
+SETTLE_SECONDS: Final = 1.0
+"""Space that is being freed is missing from a measurement, so a snapshot loses its space only after this long."""
 SHRUNK_SHARE: Final = 32
 """Deleting this fraction of the data is worth a snapshot."""
 
@@ -92,7 +94,7 @@ class DiskSpace:
         self._spawn = spawn
         self._broadcast = broadcast
         self._is_measuring = self._was_waiting = False
-        self._measured_s = 0.0
+        self._measured_s = self._fitted_s = 0.0
         self._appended_bytes = 0
         """The log's counter at the last measurement."""
         self._snapshot_bytes = 0
@@ -118,8 +120,8 @@ class DiskSpace:
             with suppress(OSError, StorageError):
                 newest_index = snapshots.last_index
                 usage = await asyncio.to_thread(self._read_usage)
-                # Some network file systems report no size.
-                if usage.total and newest_index == snapshots.last_index:
+                # Some network file systems report no size. At the end of a snapshot, files and counters disagree.
+                if usage.total and newest_index == snapshots.last_index and not snapshots.is_finishing:
                     self._judge(usage)
         finally:
             self._is_measuring = False
@@ -186,8 +188,13 @@ class DiskSpace:
         available = usage.free + usage.older_snapshots + max(0, usage.reserved - META_BYTES)
         fits = to_write <= available or (snapshots.last_ok and likely <= available)
         # A running snapshot keeps the space that it was given: what has been written since is not part of it.
-        fits = self._reserve.is_open_to_snapshots = fits or (snapshots.in_progress and self._snapshot_bytes > 0)
-        self._snapshot_bytes = snapshot_bytes + margin if fits else 0
+        fits = self._reserve.is_open_to_snapshots = fits or (
+            snapshots.in_progress and self._reserve.is_open_to_snapshots
+        )
+        if fits:
+            self._snapshot_bytes, self._fitted_s = snapshot_bytes + margin, monotonic()
+        elif monotonic() - self._fitted_s >= SETTLE_SECONDS:
+            self._snapshot_bytes = 0
         has_shrunk = used < used_before - used_before // SHRUNK_SHARE
         is_short = room < 2 * margin or self._was_waiting
         snapshots.is_needed_for_space = is_short and fits and (self._has_full_segment() or has_shrunk)

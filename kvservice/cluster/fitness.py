@@ -30,6 +30,8 @@ SILENT_CHECKS: Final = 3
 """A peer's condition is ignored once it has not been renewed for this many seconds."""
 SLOW_FOR_MS: Final = 10_000
 """For how long a peer must have been far faster before the leader hands over."""
+FULL_FOR_MS: Final = 5000
+"""The same for a full disk. Equal disks fill at nearly the same time, and a snapshot may be about to make room."""
 QUIET_MS: Final = 300_000
 RETRY_MS: Final = 5000
 """Between attempts to hand over, because writes wait during each."""
@@ -217,6 +219,9 @@ class Fitness:
         if not target or raft.transferee is not None or now_ms < self._retry_at_ms:
             return
         if own.disk_faults > voters[target].disk_faults:
+            has_room = self._is_majority({name for name, its in voters.items() if not its.is_disk_full})
+            if not own.is_disk_hung and not (has_room and now_ms - self._fit_at_ms >= FULL_FOR_MS):
+                return
             reason = "its disk hangs" if own.is_disk_hung else "its disk is full"
         else:
             # This node's own last attempt may have failed, and then it tries again.

@@ -175,6 +175,11 @@ class Snapshots:
         return self._machine.key_changes - self._key_changes_at_last
 
     @property
+    def is_finishing(self) -> bool:
+        """Whether the running snapshot is written, and is taking the place of older ones."""
+        return self._writer is not None and self._writer.stats.file_bytes > 0
+
+    @property
     def can_start(self) -> bool:
         """Whether a snapshot could start now, and would be newer than the last."""
         return not self.is_suspended and self._writer is None and self._machine.index != self.last_index
