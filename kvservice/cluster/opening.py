@@ -29,6 +29,7 @@ from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join, last_incarnation
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
@@ -259,9 +260,13 @@ def _label() -> str:
 
 def _settings_of(config: Config) -> Settings:
     election_ticks = config.election_timeout_ms // TICK_MS
+    budget, usual = MemoryBudget(config), Settings()
     return Settings(
         heartbeat_ticks=max(1, config.heartbeat_interval_ms // TICK_MS),
         election_ticks_min=election_ticks,
         election_ticks_max=election_ticks * 3 // 2,
         read_lease=config.read_mode == "lease",
+        inflight_bytes_max=min(usual.inflight_bytes_max, budget.queued_bytes_max),
+        uncommitted_bytes_max=budget.log_bytes_max,
+        memory_bytes_max=min(usual.memory_bytes_max, budget.queued_bytes_max),
     )

@@ -25,6 +25,7 @@ from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.errors import RedanError, RequestError
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
 from kvservice.security.certificates import peer_tls
@@ -111,7 +112,10 @@ class PeerPlane:
         self.own_report: Callable[[], bytes] = bytes
         """Returns the health report that this node broadcasts once a second (kvservice/health)."""
         self.on_report: Callable[[str, bytes], None] = lambda _member, _report: None
-        options = PeerOptions(snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second)
+        options = PeerOptions(
+            queue_bytes_max=MemoryBudget(config).log_bytes_max // 2,
+            snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second,
+        )
         tls = peer_tls(config)
         self.identity = NodeIdentity(
             config.name,

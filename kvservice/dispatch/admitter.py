@@ -126,7 +126,8 @@ class Admitter:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
         if error is None and spec.is_write and status.is_log_behind():
-            # Backpressure: writes arrive faster than the log commits them.
+            # Writes arrive faster than the log commits them, and reading less has not been enough.
+            replica.this_node.budget.note_limited()
             error = Overloaded()
         if error is None and spec.is_write and not replica.router.is_forwarding:
             # A follower's keys may be out of date. The leader checks a forwarded write when it arrives there.

@@ -21,6 +21,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from kvservice.dispatch.backpressure import Backpressure
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.lock_calls import LockCalls
@@ -134,6 +135,10 @@ class Replica:
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
         self.this_node.on_config_changed.append(self._config_changed)
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
+        budget = self.this_node.budget
+        self.admitted_writes.process_bytes = budget.limit_bytes
+        self.backpressure = Backpressure(budget, self.this_node.buffers, timers, lambda: router.bytes_pending)
+        runner.on_answered.append(self.backpressure.wake_soon)
         rights = self.this_node.rights
         self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)
         router.acl_revision = lambda: rights.revision
@@ -289,13 +294,15 @@ class Replica:
         self.router.take_over(self.connections.admit_as_leader(call))
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
-        config = self.config
+        config, budget = self.config, self.this_node.budget
+        budget.update()
+        self.status.log_bytes_max = budget.log_bytes_max
         self._update_maxmemory()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
         self.forwarder.reports_uses = config.maxmemory_policy.endswith(("-lru", "-lfu"))
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
-        self.machine.replies.bytes_max = config.output_buffer_bytes_max
+        self.machine.replies.bytes_max = budget.bounded("output_buffer_bytes_max")
         self.runner.meter.set_thresholds(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 
     def _leader_changed(self) -> None:

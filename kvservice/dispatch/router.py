@@ -126,6 +126,12 @@ class Router:
         batches = [batch for batch in (self._open, self._reads) if batch is not None]
         return sum(len(batch.calls) + len(batch.forwarded) for batch in batches) + self.count_unsent()
 
+    @property
+    def bytes_pending(self) -> int:
+        """The size of the writes that wait for the log, and of the calls that wait for the leader."""
+        open_bytes = 0 if self._open is None else self._open.payload_bytes + self._open.forwarded_bytes
+        return open_bytes + self.node.bytes_pending + self.forwarder.bytes_pending
+
     def check_invariants(self) -> None:
         """Assert that every call that waits here counts as pending, and that something is going to send it."""
         for batch in (self._open, self._reads):

@@ -6,15 +6,13 @@ Each part gets those that it needs in its constructor, so that none has to impor
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from kvservice.errors import Loading, RedanError
+from kvservice.node.memory_budget import LOG_BYTES_MAX
 from kvservice.node.starting import StartingNode
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
-
-QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Writes are refused while more than this waits for the disk: two seconds of a disk that writes 128 MB/s."""
 
 
 class ReplicaStatus:
@@ -24,6 +22,7 @@ class ReplicaStatus:
         "hard_state_at_start",
         "is_cut_off",
         "last_index_at_start",
+        "log_bytes_max",
         "maxmemory",
         "node",
         "on_cut_off",
@@ -39,6 +38,8 @@ class ReplicaStatus:
         """What the Raft node found on disk."""
         self.refusal: RedanError | None = Loading()
         """The error that data commands get now, as while the node loads or shuts down; None while it serves."""
+        self.log_bytes_max = LOG_BYTES_MAX
+        """Writes are refused while more than this waits for the log or for the leader (node/memory_budget)."""
         self.maxmemory = 0
         """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
         self.on_leader_change: list[Callable[[], None]] = []
@@ -55,7 +56,7 @@ class ReplicaStatus:
 
     def is_log_behind(self) -> bool:
         """Return whether writes arrive faster than the log commits them, so that further ones are refused; hot."""
-        return self.node.bytes_pending > QUEUED_BYTES_MAX
+        return self.node.bytes_pending > self.log_bytes_max
 
 
 class Timers(NamedTuple):

@@ -11,7 +11,8 @@ the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
-be buffered. Before the client has authenticated, one queued slice pauses reading.
+be buffered. Before the client has authenticated, one queued slice pauses reading. Parsing, and with it reading, also
+pauses while the requests of all clients fill their share of the node's memory (dispatch/backpressure).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, cast
 
+from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import RequestError
 from kvservice.gateway.lingering_close import linger
@@ -35,7 +37,7 @@ from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
-from kvservice.protocol.limits import Limits
+from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, Limits
 from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
@@ -65,6 +67,8 @@ Checks are counted instead of seconds because a client cannot read while this no
 """
 CLOSING_SECONDS: Final = 5.0
 """How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
+
+NO_INPUT: Final = memoryview(b"")
 
 log = Log("gateway")
 
@@ -110,7 +114,18 @@ class Connection(Session, asyncio.Protocol):
         self._unauthenticated_bytes = 0
         self._parser = Parser(limits)
         self._transport: asyncio.Transport | None = None
-        self._unread = memoryview(b"")
+        self._backpressure = connections.replica.backpressure
+        self.waits_for_memory = False
+        """Whether ``_unread`` is not parsed before ``read_on``."""
+        self.has_reservation = False
+        """Whether it has asked to reserve memory for the long command or transaction that is arriving."""
+        self._incomplete_bytes = 0
+        """The size of the incomplete command and of the open transaction, as last counted."""
+        self._submitted: list[int] = []
+        """The sizes of the latest submissions, except for short ones. Some may have been answered."""
+        self._blocked_bytes = 0
+        """Their sum, if the client was blocked when they were last counted."""
+        self._unread = NO_INPUT
         """Received bytes left for later event-loop iterations to parse. Reading is paused while there are any."""
         self._is_slice_due = False
         self._unsent = Unsent()
@@ -189,7 +204,6 @@ class Connection(Session, asyncio.Protocol):
         if self.awaited is not None:
             self.awaited.resolve(None)
         self._connections.disconnected(self)
-        self._unread = memoryview(b"")
         self._drop_buffers()
         self._connections.this_node.sessions.pop(self.id, None)
 
@@ -203,26 +217,39 @@ class Connection(Session, asyncio.Protocol):
         stats.net_input_bytes += size
         stats.reads += 1
         self.last_active_s = self._loop.time()
-        if size <= READ_SLICE_BYTES:
-            self._submit(self._parser.feed(data, self.authenticated))
+        if self._unread:
+            # The front had read this before reading was paused.
+            self._unread = memoryview(bytes(self._unread) + data)
+        elif (self._incomplete_bytes or self._backpressure.is_full) and self._has_to_wait(size):
+            self._unread = memoryview(data)
+            self._pause_reading()
+            self._count_buffers()
+        elif size <= READ_SLICE_BYTES:
+            self._submit(self._parser.feed(data, self.authenticated), size)
         elif self.authenticated and (parsed := self._parser.read_long_command(data)) is not None:
-            self._submit(parsed)
+            self._submit(parsed, size)
         else:
             # A large read is parsed one slice per event-loop iteration, so that other clients are not starved.
             self._unread = memoryview(data)
             self._pause_reading()
-            self._read_slice()
+            self._parse_slice()
         if self._logins is not None:
             self._track_login(size)
 
-    def _submit(self, parsed: Parsed) -> None:
+    def _submit(self, parsed: Parsed, size_bytes: int) -> None:
         """Submit the commands of some input. Hot path."""
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
             self._connections.submit(self, parsed.commands, parsed.raw)
-        # Skip the accounting in the common case: complete commands, nothing buffered before and no open MULTI.
-        if self._buffered_bytes or not parsed.commands or self.transaction is not None:
-            self._count_buffers()
+        # Skip the accounting in the common case: a few complete commands, nothing buffered before and no open MULTI.
+        if (
+            size_bytes > SHORT_REQUEST_BYTES
+            or self._buffered_bytes
+            or self._incomplete_bytes
+            or not parsed.commands
+            or self.transaction is not None
+        ):
+            self._count_input(parsed, size_bytes)
         if parsed.error is not None:
             # The valid commands before the error were submitted above, and are answered first.
             self._reject_input(parsed.error)
@@ -231,18 +258,28 @@ class Connection(Session, asyncio.Protocol):
             self._pause_reading()
 
     def _read_slice(self) -> None:
-        """Parse the next slice of buffered input. The rest of a long argument is taken whole, which is cheap."""
         self._is_slice_due = False
+        if self._phase is not OPEN or not self._has_to_wait(len(self._unread)):
+            self._parse_slice()
+
+    def read_on(self) -> None:
+        """Go on after waiting for memory."""
+        self.waits_for_memory = False
+        self._guarded(self._parse_slice)()
+
+    def _parse_slice(self) -> None:
+        """Parse the next slice of buffered input. The rest of a long argument is taken whole, which is cheap."""
         if self._phase is not OPEN:
-            self._unread = memoryview(b"")
+            self._unread = NO_INPUT
             return
         parser, missing_bytes = self._parser, self._parser.missing_bytes
         length = max(READ_SLICE_BYTES, missing_bytes)
-        data, self._unread = self._unread[:length], self._unread[length:]
+        # An empty view would keep the whole read in memory.
+        data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
         if length == missing_bytes:
-            self._submit(parser.continue_argument(data, self.authenticated))
+            self._submit(parser.continue_argument(data, self.authenticated), len(data))
         else:
-            self._submit(parser.feed(bytes(data), self.authenticated))
+            self._submit(parser.feed(bytes(data), self.authenticated), len(data))
         self._resume_reading()
 
     def eof_received(self) -> bool:
@@ -454,11 +491,55 @@ class Connection(Session, asyncio.Protocol):
 
     # -- limits -------------------------------------------------------------------------------------------------------
 
+    def _has_to_wait(self, size_bytes: int) -> bool:
+        """Return whether input may not be parsed before ``read_on``."""
+        backpressure = self._backpressure
+        announced_bytes = self._incomplete_bytes + self._parser.missing_bytes
+        if announced_bytes > LONG_REQUEST_BYTES and self.authenticated:
+            self.has_reservation = True
+            self.waits_for_memory = not backpressure.reserve(self, announced_bytes, size_bytes)
+        if backpressure.is_full and not self.waits_for_memory:
+            self.waits_for_memory = announced_bytes + size_bytes > SHORT_REQUEST_BYTES or self._owes_replies
+            if self.waits_for_memory:
+                backpressure.wait(self)
+        return self.waits_for_memory
+
+    def _count_input(self, parsed: Parsed, size_bytes: int) -> None:
+        """Account for input that has just been parsed and submitted."""
+        before = self._incomplete_bytes
+        self._incomplete_bytes = self._parser.partial_bytes + (self.transaction.bytes if self.transaction else 0)
+        if self.has_reservation and self._incomplete_bytes < before:
+            self.has_reservation = False
+            self._backpressure.release(self)
+        if parsed.commands and (self.pending or self.holds):
+            overhead_bytes = len(parsed.commands) * len(parsed.commands[-1]) * ARGUMENT_OVERHEAD_BYTES
+            queued_bytes = max(0, before + size_bytes + overhead_bytes - self._incomplete_bytes)
+            self._submitted.append(queued_bytes)
+            self._forget_answered()
+            self._backpressure.add(queued_bytes, self._count_queued)
+        self._count_buffers()
+
+    def _forget_answered(self) -> None:
+        unanswered = self.pending + len(self.backlog) + (self.awaited is not None)
+        del self._submitted[: max(0, len(self._submitted) - unanswered)]
+
+    def _count_queued(self) -> int:
+        """Estimate the memory of the commands that the node will answer without any client's help."""
+        self._forget_answered()
+        size_bytes = sum(self._submitted)
+        blocked_bytes = 0 if self.awaited is None else size_bytes
+        if blocked_bytes != self._blocked_bytes:
+            self._blocked_bytes = blocked_bytes
+            self._count_buffers()
+        # A blocked client has to be asked again.
+        return 1 if blocked_bytes else size_bytes
+
     def _count_buffers(self) -> None:
         """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
         size = 0
         if not self.is_closed:
             size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
+            size += len(self._unread) + self._blocked_bytes
             size += self._encoded_bytes if self._is_write_paused else 0
             size += self.transaction.bytes if self.transaction is not None else 0
         if size != self._buffered_bytes:
@@ -466,6 +547,9 @@ class Connection(Session, asyncio.Protocol):
             self._connections.this_node.buffers.hold(self, size)
 
     def _drop_buffers(self) -> None:
+        self._backpressure.forget(self)
+        # Pending calls may keep this object for long.
+        self._unread, self._parser = NO_INPUT, Parser(self._limits)
         self._unsent.clear()
         self._out, self._out_bytes = [], 0
         self._count_buffers()
@@ -634,6 +718,7 @@ class Connection(Session, asyncio.Protocol):
         # Reading resumes at half of the command limits, so that it does not toggle with every reply.
         return (
             self._phase is OPEN
+            and not self.waits_for_memory
             and self.pending <= PENDING_MAX // 2
             and len(self.backlog) <= (BACKLOG_MAX // 2 if self.authenticated else 0)
             and self.output_buffer_bytes <= WRITE_BUFFER_BYTES

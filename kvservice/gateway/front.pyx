@@ -94,6 +94,8 @@ cdef enum:
     CUT_BYTES_MAX = 16 * 1024
     # Output above this size is written immediately instead of at the end of the poll.
     WRITE_BYTES = 64 * 1024
+    # Empty output buffers that are kept for reuse, of all clients together.
+    KEPT_BYTES = 16 * 1024 * 1024
     # Reading from a client pauses when it has commands in this many batches.
     WAITING_MAX = 64
 
@@ -145,6 +147,8 @@ cdef class Front:
     cdef bint _may_write
     cdef bint _takes_all_databases
     cdef public bint answers_pings
+    cdef public bint may_queue  # whether reads may be queued behind their client's writes
+    cdef public Py_ssize_t read_ahead_bytes  # what is left for reads of more than a slice; the caller renews it
     cdef object _now_s
     cdef long long _wall_clock_ms
     cdef Py_ssize_t _served
@@ -167,6 +171,7 @@ cdef class Front:
         self._prefixes_of = prefixes_of
         self._fast_path = FastPath.__new__(FastPath)
         self._last_names = (b"GET", b"SET", b"MGET", b"PING")
+        self.may_queue, self.read_ahead_bytes = True, READ_BYTES
         self._transports = set()
         self._first_groups = {}
         self._dirty = []
@@ -304,6 +309,14 @@ cdef class Front:
         cdef epoll_event event
         return bool(self._resumed) or epoll_wait(self._epoll, &event, 1, 0) > 0
 
+    def queued_bytes(self) -> int:
+        """Estimate the size of the commands in batches and groups."""
+        cdef Transport transport
+        cdef Py_ssize_t size = 0
+        for transport in self._transports:
+            size += transport._waiting * transport._last_read_bytes
+        return size
+
     def counts(self) -> tuple[int, ...]:
         """Return and reset the counters.
 
@@ -361,7 +374,9 @@ cdef class Front:
         if had:
             # An incomplete command from the previous read goes in front of the new bytes.
             memcpy(self._chunk, transport._unread.content, had)
-        cdef size_t most = READ_BYTES if transport._server != FRONT else SLICE_BYTES
+        cdef size_t most = SLICE_BYTES
+        if transport._server != FRONT and (self.read_ahead_bytes > 0 or transport._session.has_reservation):
+            most = READ_BYTES
         got = receive(transport._descriptor, transport._tls, self._chunk + had, most)
         if got == NOT_NOW:
             return 0
@@ -369,6 +384,8 @@ cdef class Front:
             return self._drop(transport)
         transport._unread.size = 0
         self._served += 1
+        if got > SLICE_BYTES:
+            self.read_ahead_bytes -= got
         if transport._pop is not None:
             self._hand_over_pop(transport)
         if transport._waits_for_round:
@@ -461,6 +478,8 @@ cdef class Front:
                     return self._hand_over(transport, at, end)
                 batch = self._for_log = self._batch_or_new(self._for_log)
             elif transport._waiting:
+                if not self.may_queue:
+                    return self._hand_over(transport, at, end)
                 # These reads must see the client's own pending writes, so they run after them.
                 batch = self._after_writes = self._batch_or_new(self._after_writes)
             elif self._read_path == _IN_ROUNDS:
@@ -587,6 +606,7 @@ cdef class Front:
     cdef int _note_read(self, Transport transport, Py_ssize_t size, int last_spec) except -1:
         self._reads += 1
         self._bytes_read += size
+        transport._last_read_bytes = size
         transport._session.last_active_s = self._now_s
         transport._session.last_name = self._last_names[last_spec]
         return 0
@@ -810,7 +830,7 @@ cdef class Front:
                 memmove(transport._out.content, transport._out.content + sent, transport._out.size)
                 transport._is_blocked = True
                 self._update_epoll(transport)
-            elif transport._out.room > READ_BYTES:
+            elif transport._out.room > READ_BYTES or transport._out.room * len(self._transports) > KEPT_BYTES:
                 # Do not keep a large buffer after one large reply.
                 free(transport._out.content)
                 transport._out.content = NULL

@@ -34,6 +34,7 @@ cdef class Transport:
     cdef bint _is_watching
     cdef int _waiting  # batches and groups that hold commands of this client
     cdef int _counted_pending  # how many of those the session counts as pending
+    cdef Py_ssize_t _last_read_bytes
     cdef long long _poll_number
     cdef bint _waits_for_round  # its only batch is one of reads
     cdef Phase _phase

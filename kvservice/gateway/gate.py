@@ -28,6 +28,8 @@ _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
 
 POLL_NS_MAX: Final = 1_000_000
 """How long the front keeps polling for ready clients before it yields to the event loop."""
+UNCOUNTED_BYTES_MAX: Final = 64 * 1024
+"""Input is reported to dispatch/backpressure in steps of this size, so that a short poll does not pay for it."""
 
 
 def is_built() -> bool:
@@ -52,7 +54,7 @@ class Gate:
         self.poll_ns_max = POLL_NS_MAX
         """The simulator sets its own, because no run may depend on a real clock."""
         self._is_poll_due = False
-        self._started_ns = 0
+        self._started_ns = self._uncounted_bytes = 0
         groups, machine = replica.runner.command_batches, replica.machine
         groups.read_again = self._read_again
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
@@ -110,12 +112,16 @@ class Gate:
         if connections.on_submit is not None:
             connections.on_submit()
         runner, router, machine = replica.runner, replica.router, replica.machine
-        clock = machine.clock
+        clock, backpressure = machine.clock, replica.backpressure
+        if front.read_ahead_bytes < UNCOUNTED_BYTES_MAX or backpressure.is_full:
+            front.read_ahead_bytes = backpressure.read_ahead_bytes
         self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while self._started_ns - begun_ns < self.poll_ns_max:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()
+            # The front cannot make a client wait for memory. Its Connection does that.
+            front.may_queue = not backpressure.is_full
             front.answers_pings = at_once or not connections.checks_each_command
             if self._level != machine.level:
                 self._set_level(machine.level)
@@ -124,7 +130,7 @@ class Gate:
             writes, reads, reads_after_writes, served = front.poll(
                 machine.databases,
                 _front.AT_ONCE if at_once else _front.IN_ROUNDS if in_rounds else _front.NO,
-                may_write,
+                may_write and not backpressure.is_full,
                 now_ms,
                 clock.stamp_ms,
                 wall_clock_ms,
@@ -152,6 +158,10 @@ class Gate:
         stats.net_input_bytes += bytes_read
         stats.writes += writes
         stats.net_output_bytes += bytes_written
+        self._uncounted_bytes += bytes_read
+        if self._uncounted_bytes > UNCOUNTED_BYTES_MAX:
+            size_bytes, self._uncounted_bytes = self._uncounted_bytes, 0
+            self._replica.backpressure.add(size_bytes, self._front.queued_bytes)
         if counts:
             spent_ns = perf_counter_ns() - self._started_ns
             self._replica.runner.command_batches.count(counts, spent_ns, spent_ns // 1000)

@@ -211,7 +211,7 @@ class Listener:
             for session in list(self._sessions.values()):
                 if isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
                     session.count_scripts()
-                    if not session.pending:
+                    if not (session.pending or session.waits_for_memory):
                         session.close(after_replies=False)
 
     def _removed(self, is_repeated: bool) -> None:

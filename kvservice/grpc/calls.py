@@ -32,6 +32,7 @@ from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestErro
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, user_of
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.front_context import FrontContext
+from kvservice.grpc.request_memory import RequestMemory
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import UnknownMethod
@@ -106,8 +107,8 @@ class Gate:
         """Metrics by full method name, such as `redan.kv.v1.KVService/Get`."""
         self.running = 0
         """Calls that have begun and not ended."""
-        self.request_bytes = 0
-        """Bytes of requests that have not been answered."""
+        self.requests: RequestMemory
+        """The server sets it."""
 
     def stats_of(self, method: MethodDescriptor) -> MethodStats:
         """Return the metrics of a method."""
@@ -126,17 +127,6 @@ class Gate:
         if authorization is not None:
             await await_new_password(self._rights, self._catch_up, authorization, address)
         return user_of(self._rights, self._config, authorization, address)
-
-    def take(self, size_bytes: int) -> None:
-        """Reserve memory for a request. Raise Overloaded if other requests leave no room for it."""
-        if self.request_bytes and self.request_bytes + size_bytes > self._config.query_buffer_bytes_max:
-            allowed = f"{self._config.query_buffer_bytes_max} (query-buffer-bytes-max)"
-            raise Overloaded(f"requests of {self.request_bytes} bytes are already waiting, the limit is {allowed}")
-        self.request_bytes += size_bytes
-
-    def give_back(self, size_bytes: int) -> None:
-        """Release the memory reserved for a request."""
-        self.request_bytes -= size_bytes
 
     @property
     def message_bytes_max(self) -> int:
@@ -269,7 +259,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
         with counted(gate, stats) as outcome:
             try:
                 user = await gate.admit(context)
-                gate.take(len(raw))
+                gate.requests.take(len(raw))
                 taken = len(raw)
                 with gate.open_call(context, user):
                     response = await call(decode(raw), context)
@@ -278,7 +268,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
             finally:
-                gate.give_back(taken)
+                gate.requests.give_back(taken)
                 stats.lasted(perf_counter_ns() - started_ns)
         await end_with(context, error)
         raise AssertionError("abort_with_status returned")
@@ -297,7 +287,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                 user = await gate.admit(context)
                 # A short request is not counted, or an idle Watch would keep out a request that needs the whole limit.
                 if len(raw) > SHORT_BYTES_MAX:
-                    gate.take(len(raw))
+                    gate.requests.take(len(raw))
                     taken = len(raw)
                 with gate.open_call(context, user) as session:
                     session.only_reads = True
@@ -313,7 +303,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
             finally:
-                gate.give_back(taken)
+                gate.requests.give_back(taken)
         await end_with(context, error)
 
     return grpc.unary_stream_rpc_method_handler(handle)

@@ -95,7 +95,7 @@ class ChangeFeedService:
         self._loop = loop
         self._machine = backend.replica.machine
         self._history = self._machine.notifications.history
-        self._history.bytes_max = backend.config.watch_history_bytes
+        self._history.bytes_max = backend.replica.this_node.budget.bounded("watch_history_bytes")
         self._history.on_restart = self._changed
         self._index_base = backend.config.shard << INDEX_BITS
         self._feeds = Feeds(self._index_base)

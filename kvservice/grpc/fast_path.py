@@ -246,7 +246,7 @@ class CallBatch(CollectingSession[None]):
         fast_path, calls = self._fast_path, len(self._batch.calls)
         fast_path.open.discard(self)
         fast_path.gate.running -= calls
-        fast_path.gate.give_back(self._batch.size_bytes)
+        fast_path.gate.requests.give_back(self._batch.size_bytes)
         self._stats.running -= calls
         self._stats.lasted(perf_counter_ns() - self._started_ns, calls - self._resubmitted)
         if not fast_path.is_taking:
@@ -327,7 +327,7 @@ class FastPath:
         if self.gate.running + len(batch.calls) > self.backend.config.maxclients:
             return False
         try:
-            self.gate.take(batch.size_bytes)
+            self.gate.requests.take(batch.size_bytes)
         except Overloaded:
             return False
         CallBatch(self, method, batch, perf_counter_ns()).run()
@@ -335,7 +335,7 @@ class FastPath:
 
     def run_again(self, method: MethodDescriptor, batch: ResubmittedCalls, started_ns: int) -> None:
         """Resubmit calls whose commands never started. They were admitted before, so the limits are not checked."""
-        self.gate.request_bytes += batch.size_bytes
+        self.gate.requests.size_bytes += batch.size_bytes
         self.loop.call_soon(CallBatch(self, method, batch, started_ns).run)
 
     def _unrestricted_user(self, call: Call) -> bytes | None:

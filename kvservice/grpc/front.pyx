@@ -38,6 +38,7 @@ from libc.string cimport memcmp, memcpy, memmove
 
 from kvservice.grpc.nghttp2 cimport *
 
+from kvservice.dispatch import backpressure
 from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused, seconds_of
 
 cdef extern from "<sys/epoll.h>" nogil:
@@ -110,6 +111,7 @@ LINGER_TICKS = 2
 cdef const char* STOP_PING = "stopping"
 """The eight bytes of the ping that follows the first GOAWAY. Keepalive pings have zeros."""
 
+cdef Py_ssize_t SHORT_REQUEST_BYTES = backpressure.SHORT_REQUEST_BYTES
 cdef char[READ_BYTES] _received
 cdef nghttp2_session_callbacks* _callbacks
 cdef nghttp2_option* _option
@@ -163,6 +165,10 @@ cdef class Connection:
     """Whether the first GOAWAY has been submitted, and the second has not."""
     cdef bint _is_touched
     cdef bint _waits_for_room
+    cdef bint _is_paused
+    """Whether reading waits for ``read_on``."""
+    cdef Py_ssize_t _announced_bytes
+    """The full size of its incomplete messages, as last reported to ``Front.may_read``."""
 
     def __dealloc__(self):
         if self._session != NULL:
@@ -183,6 +189,25 @@ cdef class Connection:
         self._count()
         self._touch()
         self._front.flush_soon()
+
+    def read_on(self) -> None:
+        """Go on reading after ``Front.may_read`` has refused."""
+        if self._is_paused and self._descriptor >= 0:
+            self._is_paused = False
+            self._set_events()
+            self._front.on_resumed(self._slice)
+
+    cdef int _ask_to_read(self, Py_ssize_t size) except -1:
+        """Report a read, and pause if the node has no memory for another."""
+        cdef Call call
+        self._announced_bytes = 0
+        for call in self._calls:
+            if call._parts is not None and not call.is_limited:
+                self._announced_bytes += call._need
+        if not self._front.may_read(self, self._announced_bytes, size):
+            self._is_paused = True
+            self._set_events()
+        return 0
 
     cdef bint _accepts(self, bytes authorization) except -1:
         """Return whether credentials are valid. Hot path."""
@@ -271,6 +296,8 @@ cdef class Connection:
             return size
         # A read that completed no call is probably part of a long message, which is cheap to take in larger pieces.
         self._slice = READ_BYTES if self._is_authenticated and <size_t>len(self._front._ready) == ready else SLICE_BYTES
+        if (size > SHORT_REQUEST_BYTES or self._announced_bytes) and not self._is_paused:
+            self._ask_to_read(size)
         self._touch()
         return size
 
@@ -326,12 +353,15 @@ cdef class Connection:
         return 0
 
     cdef void _update_epoll(self, bint for_room) noexcept:
-        cdef epoll_event event
         if for_room != self._waits_for_room:
             self._waits_for_room = for_room
-            event.events = EPOLLIN | (EPOLLOUT if for_room else 0)
-            event.data.ptr = <void*>self
-            epoll_ctl(self._front._epoll, EPOLL_CTL_MOD, self._descriptor, &event)
+            self._set_events()
+
+    cdef void _set_events(self) noexcept:
+        cdef epoll_event event
+        event.events = (0 if self._is_paused else EPOLLIN) | (EPOLLOUT if self._waits_for_room else 0)
+        event.data.ptr = <void*>self
+        epoll_ctl(self._front._epoll, EPOLL_CTL_MOD, self._descriptor, &event)
 
     cdef int _end_calls(self) except -1:
         """End all calls and free the nghttp2 session."""
@@ -340,6 +370,8 @@ cdef class Connection:
         for call in calls:
             call._end()
         self._count()
+        self._front.on_ended(self)
+        self.read_on()
         if self._session != NULL:
             nghttp2_session_del(self._session)
             self._session = NULL
@@ -367,6 +399,8 @@ cdef class Connection:
 
     cdef int _on_tick(self) except -1:
         """Run the periodic checks: stalled output, timeouts, keepalive pings and idle buffers."""
+        if self._is_paused:
+            self._last_input_tick = self._front._tick
         cdef long long silent = self._front._tick - self._last_input_tick
         cdef bint is_backed_up = self._unsent_bytes >= self._front.unsent_bytes_max > 0
         if is_backed_up and self._was_backed_up and self._sent_bytes == self._sent_at_tick:
@@ -435,6 +469,13 @@ cdef class Front:
     """Arguments of ``finish`` for a call that is refused at that limit, and for one whose response is dropped."""
     cdef public object hold
     """Called with a connection and its unsent response bytes. It may ``evict`` any connection."""
+    cdef public object may_read
+    """Called with a connection, the full size of its incomplete messages, and that of its last read, unless both are
+    short. If it returns False, the connection is not read before its ``read_on``."""
+    cdef public object on_resumed
+    """Called by ``read_on`` with the size of the next read."""
+    cdef public object on_ended
+    """Called with a connection that takes no more requests."""
     cdef public object on_stalled
     """Called with the address and unsent bytes of a client whose calls are reset because it does not read."""
     cdef public object flush_soon
@@ -458,6 +499,7 @@ cdef class Front:
         self.unsent_bytes_max = 256 * 1024 * 1024
         self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
         self.hold = self.on_stalled = self.flush_soon = self.expire_soon = self.accepts = lambda *_arguments: None
+        self.may_read = self.on_resumed = self.on_ended = lambda *_arguments: True
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         if self._epoll < 0:
             raise OSError(errno, "cannot set up polling for gRPC connections")

@@ -305,7 +305,7 @@ cdef class Call:
         return expanded if self._hold(max(0, len(expanded) - len(message))) else None
 
     cdef bint _hold(self, Py_ssize_t size) except -1:
-        """Account for request bytes, or refuse the call at the front's limit. A call that is alone may exceed it."""
+        """Account for request bytes, or refuse the call at the front's limit. A lone or short call may exceed it."""
         cdef Front front = self._connection._front
         if self.is_limited:
             if self._held + size > LIMITED_BYTES_MAX:
@@ -313,7 +313,11 @@ cdef class Call:
                 return False
             self._held += size
             return True
-        if front._held_bytes > self._held and front._held_bytes + size > front.request_bytes_max:
+        if (
+            front._held_bytes > self._held
+            and front._held_bytes + size > front.request_bytes_max
+            and self._held + size > SHORT_REQUEST_BYTES
+        ):
             self._refuse_as_overloaded()
             return False
         self._held += size

@@ -5,7 +5,7 @@ wait for the same commit.
 
 Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
 responses to all earlier batches. A client that does not read is not read from: at most ``BATCHES_MAX`` batches, of
-``BATCH_BYTES`` in total (or a single longer one), are outstanding, and no batch is run while
+``BATCH_BYTES`` in total (plus the last one), are outstanding, and no batch is run while
 ``output_buffer_bytes_max`` of replies are unsent. A stream that is closed from outside stops immediately, and its
 client gets the status after the response that is being sent.
 Leaves to the caller: admitting the call and sending its status.
@@ -86,24 +86,30 @@ class Pipeline:
         finally:
             sessions.pop(session.id, None)
             reader.cancel()
-            self._gate.give_back(self._bytes)
+            self._gate.requests.give_back(self._bytes)
 
     async def _read(self, session: ApiSession) -> None:
-        read, put = self._context.read, self._batches.put
+        receive, put = self._gate.requests.receive, self._batches.put
         try:
             while True:
-                raw: object = await read()
+                raw: object = await receive(self._context)
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
                     await put(None)
                     return
-                # Backpressure: wait until the writer has sent earlier responses. A single batch is always admitted.
+                await put(await self._submit(session, raw))
+                # An idle stream must not keep its last batch.
+                size_bytes, raw = len(raw), None
+                # Backpressure: wait until the writer has sent earlier responses. A batch that was read and is not
+                # submitted would count nowhere, so the next one is taken to be as long as this one.
                 while self._bytes and (
-                    self._bytes + len(raw) > BATCH_BYTES
+                    self._bytes + size_bytes > BATCH_BYTES
                     or session.kept_bytes >= self._backend.config.output_buffer_bytes_max
                 ):
                     self._room.clear()
                     await self._room.wait()
-                await put(await self._submit(session, raw))
+                if self._backend.replica.backpressure.is_full:
+                    with self._gate.requests.reading() as wait_for_room:
+                        await wait_for_room(0, size_bytes)
         except grpc.aio.InternalError:
             await put(SessionEnded())  # the client has gone
         except Exception as exception:
@@ -117,7 +123,7 @@ class Pipeline:
         database = check_database(request.database, self._backend.replica.machine)
         _check_count(len(commands))
         size_bytes = len(raw)
-        self._gate.take(size_bytes)
+        self._gate.requests.take(size_bytes)
         self._bytes += size_bytes
         refused = refusals(commands, size_bytes, config, self._backend.replica.table)
         wrong = {position for position, _error in refused}
@@ -177,7 +183,7 @@ class Pipeline:
         if self._last is batch.replies:
             self._last = None
         self._bytes -= batch.size_bytes
-        self._gate.give_back(batch.size_bytes)
+        self._gate.requests.give_back(batch.size_bytes)
         self._room.set()
         return True
 

@@ -50,6 +50,7 @@ from kvservice.grpc.leases import LeaseCalls
 from kvservice.grpc.lists import ListCalls
 from kvservice.grpc.locks import LockCalls
 from kvservice.grpc.ranges import RangeCalls
+from kvservice.grpc.request_memory import RequestMemory
 from kvservice.grpc.sets import SetCalls
 from kvservice.grpc.sorted_sets import SortedSetCalls
 from kvservice.grpc.unauthenticated import CALLS_MAX, UnauthenticatedCalls
@@ -112,6 +113,7 @@ class ApiServer:
         unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
         self.gate = Gate(replica.config, replica.this_node.rights, replica.catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
+        self.gate.requests = RequestMemory(replica.this_node.budget, replica.backpressure)
         self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
         self._connections = connections
         self._node_health = health
@@ -165,6 +167,8 @@ class ApiServer:
         self._fast_path = FastPath(self._backend, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
         server.take_fast_path = self._fast_path.take
         server.front.hold = self._replica.this_node.buffers.hold
+        server.front.may_read, server.front.on_resumed = self.gate.requests.may_read, self.gate.requests.expect
+        server.front.on_ended = self._replica.backpressure.forget
         self._limit(server)
         self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
         self._replica.this_node.on_config_changed.append(lambda _fields: server.front.forget_credentials())
@@ -177,7 +181,7 @@ class ApiServer:
         """Configure the front's limits on incomplete requests and unsent responses."""
         config, front = self._replica.config, server.front
         front.message_bytes_max = config.grpc_max_message_bytes
-        front.request_bytes_max = config.query_buffer_bytes_max
+        front.request_bytes_max = self._replica.this_node.budget.request_bytes_max
         front.requests_max = config.maxclients
         front.overloaded = ending_of(Overloaded("too much is on its way already (maxclients, query-buffer-bytes-max)"))
         front.unsent_bytes_max = config.output_buffer_bytes_max

@@ -124,16 +124,10 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         return grpc.stream_unary_rpc_method_handler(run)
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
-        """Choose the handler of a call on grpc.aio. The compiled front makes the same choice itself."""
+        """Wrap every call on grpc.aio, which would otherwise receive any number of requests unseen."""
         handler, path = await continuation(handler_call_details), handler_call_details.method
         if handler is None:
             return AnyMethod().service(handler_call_details)
-        if not path.startswith(PUBLIC_PREFIXES):
-            metadata = handler_call_details.invocation_metadata
-            authorization = next((value for key, value in metadata if key == "authorization"), None)
-            # The address is not known yet, so protected mode is left to the wrapper.
-            if self.accepts(authorization, ""):
-                return handler
         return self.handler_for(path, handler)
 
     # -- methods that need credentials
@@ -144,7 +138,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             await self._authenticate(context)
             if isinstance(context, FrontContext) and not context.lift_limits():
                 raise Overloaded("the request arrived before this node knew its password, try again")
-            request = requests if handler.request_streaming else await _only_message(context)
+            request = requests if handler.request_streaming else _whole(await self._gate.requests.receive(context))
         except RedanError as error:
             forget_frames(error)
             stats = self._gate.methods[path[1:]]
@@ -187,7 +181,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                 if handler.request_streaming:
                     request = _short_requests(handler, context)
                 else:
-                    request = _short_request(handler, await _only_message(context))
+                    request = _short_request(handler, _whole(await context.read()))
                 if path == HEALTH_WATCH and call.quota is self.short:
                     self._enter(call, self.watches)
                 result = _function_of(handler)(request, context)
@@ -253,8 +247,7 @@ def _function_of(handler: Any) -> Any:
     return handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
 
-async def _only_message(context: CallContext) -> bytes:
-    message: object = await context.read()
+def _whole(message: object) -> bytes:
     if not isinstance(message, bytes):
         raise MalformedStream("the call ends without a whole message")
     return message

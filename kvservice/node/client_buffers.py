@@ -1,6 +1,7 @@
-"""One memory budget for the buffers of all clients of a node, on RESP, gRPC and HTTP.
+"""The share of the memory budget (node/memory_budget) for the buffers of all clients, on RESP, gRPC and HTTP.
 
-It counts partly received commands, and replies and messages that have not been sent yet.
+It counts what only the client can free: partly received commands, open transactions, commands behind a blocked one,
+and replies and messages that have not been sent yet.
 
 Guarantees: when ``hold`` returns, the total is within the budget. The client that is evicted is the one, among those
 with large buffers, whose buffers have not shrunk for the longest time. So a client that reads its replies is not
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 
@@ -35,7 +37,8 @@ class Holder(Protocol):
 class ClientBuffers:
     """The buffer sizes of the clients of one node."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, budget: MemoryBudget) -> None:
+        self._budget = budget
         self._config = config
         self._held: dict[Holder, int] = {}
         """Ordered by when each buffer was first filled or last shrank, the oldest first."""
@@ -45,7 +48,8 @@ class ClientBuffers:
     @property
     def bytes_max(self) -> int:
         """The budget."""
-        return CLIENTS_AT_THEIR_LIMIT * max(self._config.query_buffer_bytes_max, self._config.output_buffer_bytes_max)
+        each_bytes = max(self._config.query_buffer_bytes_max, self._config.output_buffer_bytes_max)
+        return CLIENTS_AT_THEIR_LIMIT * min(each_bytes, self._budget.buffer_bytes_max)
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
         """Record the current size of a client's buffers. If they grew, this client or others may be evicted."""
@@ -79,6 +83,7 @@ class ClientBuffers:
             size_bytes = self._held.pop(holder)
             self.held_bytes -= size_bytes
             log.warning(Event.BUFFERS_FULL, address=holder.address, bytes=size_bytes)
+            self._budget.note_limited()
             holder.evict()
 
     def _next_to_evict(self) -> Holder:

@@ -53,6 +53,7 @@ from kvservice.process.defects import watch_commands, watch_loop
 from kvservice.process.event_loop import EventLoop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.lazy_freeing import LazyFreeing
+from kvservice.process.memory_watch import MemoryWatch
 from kvservice.process.planes import Planes
 from kvservice.process.rdb_sender import RdbSender
 from kvservice.process.user_files import UserFiles
@@ -65,6 +66,7 @@ from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, Disk, RealDisk
 from persistence.errors import StorageError
+from persistence.portable import resident_bytes
 from replication.node import no_crash
 from replication.ports import CrashPoint
 
@@ -255,10 +257,14 @@ class Server:
             REDIRECTING_CHANNELS, self.config.sentinel_master_name.encode()
         )
         self.replica.status.on_leader_change.append(switches.check)
+        self.replica.this_node.budget.read_resident_bytes = resident_bytes
+        memory = MemoryWatch(self.replica.this_node.budget, self.machine, self.loop.time)
+        self.replica.runner.long_entries.must_wait = memory.delays_entry
         self.housekeeping.each_tick += [
             snapshots.start_if_due,
             limit.tick,
             value_limit.check,
+            memory.tick,
             LazyFreeing(self.machine.databases, self.loop.call_later).begin,
             self._announce,
             self.connections.watches.tidy,

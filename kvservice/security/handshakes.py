@@ -1,17 +1,21 @@
 """Accepts connections on a TLS port and runs their handshakes.
 
 Guarantees: pending handshakes are bounded in number and duration, so silent clients cannot exhaust the node's file
-descriptors. At the limit one is dropped (replication/unauthenticated). Only one handshake starts per event-loop turn: a
-signature takes up to a few milliseconds, and a thousand in one turn would cost the leader its leadership.
+descriptors. At the limit one is dropped (replication/unauthenticated). Few handshakes start per event-loop turn: a
+signature takes up to a few milliseconds, and a thousand in one turn would cost the leader its leadership. The long
+turns of a busy node start more, so that the rate stays the same. None starts for a client that has given up.
 Leaves to the caller: the certificates (security/client_tls), and the connection once it is established.
 """
 
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 import ssl
+from collections import deque
 from collections.abc import Awaitable, Callable
+from time import monotonic
 from typing import Final
 
 from kvservice.sockets.tls_errors import clear_tls_errors
@@ -24,6 +28,12 @@ BURST_SECONDS: Final = 3.0
 """At that limit, the busiest host's further handshakes wait this long before they displace its earlier ones. A client
 that opens thousands of connections at once finishes those meanwhile."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
+ACCEPTS_MAX: Final = 100
+"""Connections accepted per turn."""
+START_SECONDS: Final = 0.002
+"""One handshake starts for each such time that the last turn took."""
+STARTS_MAX: Final = 32
+"""In one turn."""
 
 
 class Handshakes:
@@ -43,7 +53,8 @@ class Handshakes:
         self._accepting: list[asyncio.Task[None]] = []
         self._unfinished: Unauthenticated[asyncio.Task[None]] = Unauthenticated(asyncio.Task.cancel)
         self._started: Unauthenticated[asyncio.Task[None]] = Unauthenticated(asyncio.Task.cancel)
-        self._turn = asyncio.Lock()
+        self._waiting: deque[tuple[socket.socket, asyncio.Future[None]]] = deque()
+        """The handshakes that wait for their turn. ``_start_some`` is scheduled while there are any."""
 
     def __len__(self) -> int:
         return len(self._unfinished)
@@ -69,28 +80,55 @@ class Handshakes:
             while True:
                 await _ready(listener)
                 try:
-                    connected, address = listener.accept()
+                    self._accept_some(listener)
+                except BlockingIOError:
+                    pass
                 except OSError:
                     # Out of descriptors, or the client is gone. The other clients wait in the kernel's backlog.
                     await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
-                    continue
-                task = asyncio.create_task(self._finish(connected, address[0]))
-                self._unfinished.add(task, address[0], self._room())
-                task.add_done_callback(self._unfinished.discard)
-                task.add_done_callback(self._started.discard)
 
-    async def _wait_to_start(self, host: str) -> None:
-        await self._next_turn()
+    def _accept_some(self, listener: socket.socket) -> None:
+        # Near the limit, connections must not arrive faster than handshakes start, or they would displace each other.
+        for _ in range(max(1, min(ACCEPTS_MAX, self._room() // 2 - len(self._unfinished)))):
+            connected, address = listener.accept()
+            task = asyncio.create_task(self._finish(connected, address[0]))
+            self._unfinished.add(task, address[0], self._room())
+            task.add_done_callback(self._unfinished.discard)
+            task.add_done_callback(self._started.discard)
+
+    async def _wait_to_start(self, connected: socket.socket, host: str) -> None:
+        await self._next_turn(connected)
         if len(self._started) >= STARTED_MAX and host == self._started.busiest_host:
             await asyncio.sleep(BURST_SECONDS)
-            await self._next_turn()
+            await self._next_turn(connected)
         task = asyncio.current_task()
         assert task is not None
         self._started.add(task, host, STARTED_MAX)
 
-    async def _next_turn(self) -> None:
-        async with self._turn:
-            await asyncio.sleep(0)
+    async def _next_turn(self, connected: socket.socket) -> None:
+        """Wait until a handshake may start. Raises ConnectionAbortedError if its client has gone by then."""
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            loop.call_soon(self._start_some, monotonic())
+        turn: asyncio.Future[None] = loop.create_future()
+        self._waiting.append((connected, turn))
+        await turn
+
+    def _start_some(self, last_turn_s: float) -> None:
+        count = max(1, min(STARTS_MAX, int((monotonic() - last_turn_s) / START_SECONDS)))
+        while self._waiting and count:
+            connected, turn = self._waiting.popleft()
+            if turn.cancelled():
+                continue
+            if _has_hung_up(connected):
+                turn.set_exception(ConnectionAbortedError())
+            else:
+                turn.set_result(None)
+                count -= 1
+        if self._waiting:
+            # The time is taken after these handshakes have started, or slow signatures would start ever more.
+            loop = asyncio.get_running_loop()
+            loop.call_soon(lambda: loop.call_soon(self._start_some, monotonic()))
 
     async def _finish(self, connected: socket.socket, host: str) -> None:
         is_taken = False
@@ -101,7 +139,7 @@ class Handshakes:
                 await _ready(connected)
                 if not connected.recv(1, socket.MSG_PEEK):
                     return  # a load balancer's TCP health check
-                await self._wait_to_start(host)
+                await self._wait_to_start(connected, host)
                 await self._secure(connected)
             is_taken = True
         except OSError as error:
@@ -142,6 +180,13 @@ async def _ready(watched: socket.socket, *, to_write: bool = False) -> None:
         await ready.wait()
     finally:
         remove(watched.fileno())
+
+
+def _has_hung_up(connected: socket.socket) -> bool:
+    """Return whether a client has closed the connection, although its input is unread. Only Linux reports a FIN."""
+    poller = select.poll()
+    poller.register(connected, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poller.poll(0))
 
 
 def _reason(error: OSError) -> str:

@@ -379,7 +379,8 @@ class Config(BaseModel):
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
         GB, "Maximum bytes of commands that one connection has sent but the node has not executed; above it, the "
-        "connection is closed. All clients together may use twice the larger of this and output_buffer_bytes_max.",
+        "connection is closed. All clients together may use twice the larger of this and output_buffer_bytes_max, "
+        "if process_memory_max leaves room for that.",
         unit="bytes", mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
     )  # fmt: skip
     output_buffer_bytes_max: Size = _clients(

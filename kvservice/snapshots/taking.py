@@ -227,6 +227,9 @@ class Snapshots:
         started = perf_counter()
         try:
             is_last = self._is_finished_by_slice(walk, writer, started + self.slice_seconds())
+        except MemoryError as error:
+            writer.fail(error)
+            return
         except Exception as error:
             # Otherwise the snapshot would stay in progress, and SAVE and the shutdown would wait for ever.
             log.error(Event.DEFECT_FOUND, text="a snapshot failed", error=repr(error), exc_info=error)

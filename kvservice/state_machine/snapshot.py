@@ -23,7 +23,7 @@ write takes 9 us longer if it copies a slot; 0.4 s to load, 1.1 s with a TTL on 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
 from typing import Any, Final
 
@@ -42,6 +42,8 @@ from replication.feature_level import NEWEST_LEVEL
 
 PASSED_MAX: Final = 256
 """How many empty slots are skipped at once: that takes 1 us, against 0.1 us for each slot alone."""
+MANY_SLOTS: Final = 128
+"""Less than a hundredth of the data."""
 ONES: Final = b"\x01" * PASSED_MAX
 
 ARRAY: Final = b"\xdd\x00\x00\x00\x00"
@@ -120,10 +122,13 @@ class SnapshotWalk:
         """The dicts of each database by slot. Saved slots are removed, so that flushed keys can be freed."""
         self._free_lazily = {db.index: db.free_lazily for db in databases}
         self._is_saved = bytearray(SLOTS)
-        self._next_slot = 0
+        self._next_slot = self._copied_slots = 0
         self._kept: deque[SnapshotSlot] = deque()
         self._key_counts = {index: 0 for index, _values, _expires in self._captured}
-        self.is_finished = False
+        self.is_finished = self.is_abandoned = False
+        self.on_many_copied: Callable[[], None] = lambda: None
+        """Called again and again while writes copy slots faster than they are encoded; never by ``next_slice``."""
+        self.encoded_bytes = 0
         self.digest = 0
         """Sum of the CRC-32C of all chunks, modulo 2^64."""
 
@@ -142,9 +147,21 @@ class SnapshotWalk:
                 self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot], self._level))
                 values[slot] = NOTHING
                 expires[slot] = None
+        self._copied_slots += 1
+        if self._copied_slots % MANY_SLOTS == 0 and len(self._kept) > len(self._captured):
+            self.on_many_copied()
+
+    def abandon(self) -> None:
+        """Free the old values and keep no more, even within a command. ``next_slice`` then raises MemoryError."""
+        self.is_abandoned = True
+        self._is_saved = bytearray(b"\x01" * SLOTS)
+        self._kept.clear()
+        self._captured.clear()
 
     def next_slice(self, budget_keys: int) -> bytes | None:
         """Return the next chunk after encoding about ``budget_keys`` keys at most, or None after the last one."""
+        if self.is_abandoned:
+            raise MemoryError("the old values of the keys that have changed do not fit into process_memory_max")
         if self.is_finished:
             return None
         chunk = bytearray(OPENING)
@@ -172,6 +189,7 @@ class SnapshotWalk:
             chunk[0] = OPENING_TABLES
             chunk += records
         encoded = bytes(chunk)
+        self.encoded_bytes += len(encoded)
         self.digest = (self.digest + int(google_crc32c.value(encoded))) & DIGEST_MASK
         return encoded
 

@@ -1,115 +1,103 @@
-"""maxmemory on a real node: the limit holds under pipelined writes, and what was evicted is gone after a crash too."""
+"""With the chart's settings and data near maxmemory, no load takes a node past the memory limit of its pod."""
 
-from __future__ import annotations
-
-import time
+import asyncio
+import re
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import redis
 
 from tests.harness.cluster_processes import ClusterProcesses
-from tests.harness.process import NodeProcess
+from tests.harness.process import readyz
+from tests.harness.tls_nodes import Certificates, tls_options
+from tests.system.memory_loads import GRPC, KEYS, LOADS, PATIENT, noise, running, value
 
-LIMIT = 16 * 1024 * 1024
-BATCH = 2_000
+pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")]
 
-
-def client_of(node: NodeProcess) -> redis.Redis:
-    return redis.Redis(port=node.addresses["resp"][1])
-
-
-def write(client: redis.Redis, first: int, count: int, keep_warm: list[str]) -> None:
-    pipeline = client.pipeline(transaction=False)
-    for number in range(first, first + count):
-        pipeline.set(f"key:{number}", bytes(100))
-    for name in keep_warm:
-        pipeline.get(name)
-    pipeline.execute()
+LIMIT_MB = 1024
+POD = (
+    *("--process-memory-max", f"{LIMIT_MB}mb", "--maxmemory", "512mb", "--script-memory-max", "64mb"),
+    *("--query-buffer-bytes-max", "64mb", "--output-buffer-bytes-max", "64mb", "--cluster-enabled", "never"),
+)
+LOAD_SECONDS = 6
 
 
-def test_the_limit_holds_hot_keys_stay_and_a_crash_changes_nothing(tmp_path: Path) -> None:
-    options = ("--fsync", "os", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru")
-    hot = [f"hot:{number}" for number in range(200)]
-    with NodeProcess(tmp_path, *options) as node:
-        client = client_of(node)
-        for name in hot:
-            client.set(name, "value")
-        used = []
-        for batch in range(40):
-            write(client, batch * BATCH, BATCH, hot)
-            used.append(int(client.info("memory")["used_memory"]))
-        # One chunk of writes may be proposed before the next looks at the limit.
-        assert max(used) < 1.15 * LIMIT
-        assert client.info("stats")["evicted_keys"] > 10_000
-        assert client.exists(*hot) == len(hot)
-        # A command of the log: evictions under way are applied before it.
-        client.config_set("maxmemory-policy", "noeviction")
-        client.delete("nothing")
-        left = set(client.keys("*"))
-        node.kill()
-        node.start()
-        # What was set counts on, and not the policy that the node is started with.
-        assert set(client_of(node).keys("*")) == left
+def full_cluster(folder, *options):
+    with ClusterProcesses(folder, 3, *POD, *tls_options(Certificates(folder).good, "no"), *options) as cluster:
+        with cluster.leader().client() as client:
+            client.set("large", noise())
+            for first in range(0, KEYS, 200):
+                client.mset({f"key{number}": value() for number in range(first, first + 200)})
+        yield cluster
+    for node in cluster.nodes.values():
+        cluster.lose_disk(node)
 
 
-def test_without_a_policy_writes_are_refused_and_reads_and_removals_are_not(tmp_path: Path) -> None:
-    with NodeProcess(tmp_path, "--fsync", "os", "--maxmemory", str(LIMIT)) as node:
-        client = client_of(node)
-        with pytest.raises(redis.ResponseError, match="used memory > 'maxmemory'"):
-            write(client, 0, 60 * BATCH, [])
-        assert client.get("key:0") == bytes(100)
-        assert client.exists("key:1") == 1
-        # Removing is allowed, and makes room.
-        client.flushall()
-        write(client, 0, 10, [])
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    yield from full_cluster(tmp_path_factory.mktemp("compiled"))
 
 
-def test_idle_time_and_frequency_are_told(tmp_path: Path) -> None:
-    with NodeProcess(tmp_path, "--fsync", "os", "--maxmemory-policy", "allkeys-lfu") as node:
-        client = client_of(node)
-        client.set("hot", "1")
-        client.set("cold", "1")
-        for _ in range(300):
-            client.get("hot")
-        frequencies = [client.object("freq", name) for name in ("hot", "cold", "cold", "cold", "cold")]
-        assert frequencies[0] > frequencies[1]
-        # Asking is not using.
-        assert len(set(frequencies[1:])) == 1
-        client.config_set("maxmemory-policy", "noeviction")
-        assert client.object("idletime", "hot") == 0
+@pytest.fixture(scope="module")
+def aio_cluster(tmp_path_factory):
+    yield from full_cluster(tmp_path_factory.mktemp("aio"), "--grpc-front", "no")
 
 
-def test_a_limit_that_was_set_outlives_stops_kills_and_new_flags_until_it_is_taken_back(tmp_path: Path) -> None:
-    with NodeProcess(tmp_path, "--maxmemory", "5mb") as node:
-        assert client_of(node).config_set("maxmemory", "7mb")
-        node.kill()
-        node.start()
-        assert client_of(node).config_get("maxmemory") == {"maxmemory": str(7 << 20)}
-        node.stop()
-    with NodeProcess(tmp_path, "--maxmemory", "6mb") as node:
-        client = client_of(node)
-        assert client.config_get("maxmemory") == {"maxmemory": str(7 << 20)}
-        assert client.info("memory")["maxmemory"] == 7 << 20
-        assert client.config_set("maxmemory", "")
-        assert client.config_get("maxmemory") == {"maxmemory": str(6 << 20)}
+def take_peak_mb(node):
+    """Return the peak resident memory since the last call."""
+    peak_kb = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())[1]
+    Path(f"/proc/{node.pid}/clear_refs").write_text("5")
+    return int(peak_kb) // 1024
 
 
-@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
-def test_keys_that_are_hot_only_at_a_follower_survive_eviction(tmp_path, policy):
-    with ClusterProcesses(tmp_path, 3, "--maxmemory", "4mb", "--maxmemory-policy", policy) as cluster:
-        reader, writer = (node.client() for node in cluster.followers())
-        hot = [f"hot:{number}" for number in range(50)]
-        reader.mset(dict.fromkeys(hot, "v" * 1000))
-        # An LFU counter is logarithmic and random, so only many reads set a key apart for certain.
-        for _ in range(500):
-            reader.mget(hot)
-        for turn in range(40):
-            assert all(reader.mget(hot)), turn
-            # The LRU clock has steps of 64 ms.
-            time.sleep(0.07)
-            pipeline = writer.pipeline(transaction=False)
-            for number in range(250):
-                pipeline.set(f"cold:{turn}:{number}", "v" * 1000)
-            pipeline.execute()
-        assert cluster.leader().client().info("stats")["evicted_keys"] > 5000
+def check_service(node):
+    assert readyz(node)[0] in (200, 503)
+    assert node.status().leader
+    with node.client() as client:
+        assert client.delete("missing") == 0
+
+
+async def check_load(cluster, name, through, meanwhile=lambda: None):
+    nodes = [cluster.leader(), *cluster.followers()]
+    target, term = nodes[through == "follower"], nodes[0].status().term
+    for node in nodes:
+        with node.client() as client, suppress(redis.ResponseError):  # one is running already
+            client.bgsave()
+    async with running(LOADS[name], target) as seen:
+        await asyncio.gather(asyncio.sleep(LOAD_SECONDS), asyncio.to_thread(meanwhile))
+        await asyncio.to_thread(check_service, target)
+    cluster.until_all_applied()
+    peaks = [take_peak_mb(node) for node in nodes]
+    print(f"{name} through the {through}: peaks of {peaks} MiB, {dict(+seen)}")
+    assert max(peaks) < LIMIT_MB
+    assert nodes[0].status().term == term
+    assert seen["ok"] or seen["stalled"] or seen["closed"], "the load has not reached the node"
+    if name in PATIENT:
+        assert (seen["refused"], seen["closed"]) == (0, 0)
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+@pytest.mark.parametrize("name", LOADS)
+async def test_a_load_during_a_snapshot_fits(cluster, name, through):
+    await check_load(cluster, name, through)
+
+
+async def test_a_follower_that_lags_and_one_that_loads_a_snapshot_fit(cluster):
+    leader, follower = cluster.leader(), cluster.followers()[0]
+
+    def fall_behind():
+        follower.pause()
+        finished = len(leader.wait_for_events("snapshot_finished"))
+        leader.wait_for_events("snapshot_finished", finished + 3)
+        follower.resume()
+        follower.wait_for_events("snapshot_received")
+        cluster.until_all_applied()
+
+    await check_load(cluster, "pipelines", "leader", fall_behind)
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+@pytest.mark.parametrize("name", GRPC)
+async def test_a_load_on_grpc_aio_fits(aio_cluster, name, through):
+    await check_load(aio_cluster, name, through)

@@ -49,8 +49,6 @@ from kvservice.protocol.session import Session
 from kvservice.state_machine.machine import Machine
 from redan.raft.v1 import raft_pb2
 
-BYTES_MAX: Final = 64 * 1024 * 1024
-"""Half a second at 1 Gbit/s. Further calls are refused as Overloaded; a single longer call is accepted."""
 REQUEST_BYTES_MAX: Final = 1024 * 1024
 """No call is added to a request of this size, because larger ones save nothing."""
 TICK_SECONDS: Final = 0.005
@@ -84,7 +82,7 @@ class Forwarder:
         """Called with replies from a leader whose shard lacks slots, before they are delivered (shards/unrouted)."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0
-        self._machine = machine
+        self._machine, self._status = machine, status
         self.reports_uses = False
         """Whether the eviction policy needs the leader to learn which keys are used here."""
         self.batches = SentBatches(machine, status, now, call_later, self._next_id)
@@ -156,7 +154,7 @@ class Forwarder:
         """
         if not commands and (admitted := call.admitted()):
             commands = encode_commands(admitted)
-        if commands and 0 < self.bytes_pending > BYTES_MAX - len(commands):
+        if commands and 0 < self.bytes_pending > self._status.log_bytes_max - len(commands):
             call, commands = call.refused(Overloaded()), b""
         waiting = PendingCall(call, commands, self.now() + (self.leader_wait_s if wait_s is None else wait_s))
         call_id = self._next_id()

@@ -38,8 +38,6 @@ BATCH_LEVEL: Final = 3
 """The feature level from which a leader accepts batches."""
 LAG_ENTRIES_MAX: Final = 100
 """A follower that is further behind forwards its calls, so that they do not wait for it. A healthy one lags by few."""
-PENDING_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Beyond this, calls go to the forwarder, which refuses them when its own limit of twice as much is reached."""
 REFUSED_SECONDS: Final = 0.1
 """How long calls are forwarded after a refusal. Its cause, such as full memory, usually lasts."""
 STALL_SECONDS: Final = 0.1
@@ -129,7 +127,8 @@ class SentBatches:
         return (
             self.is_linked
             and self._machine.level >= BATCH_LEVEL
-            and self.bytes_pending < PENDING_BYTES_MAX
+            # Beyond this, calls go to the forwarder, which can refuse them.
+            and self.bytes_pending < self._status.log_bytes_max // 2
             # Only the leader publishes the misses of commands that run with an entry.
             and self._machine.context.on_miss is None
             and self._is_up_to_date()

@@ -27,7 +27,6 @@ from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_BYTES_MAX, cost_of
-from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -92,8 +91,8 @@ class AdmittedWrites:
         """Oldest first."""
         self._waiting = holds.sessions(Hold.MEMORY)
         self.size_bytes = 0
-        self.process_bytes = process_memory_bytes()
-        """The memory available to this process."""
+        self.process_bytes = NO_LIMIT
+        """The memory available to this process. The replica sets it from its budget."""
 
     # -- how much room there is ---------------------------------------------------------------------------------------
 

@@ -79,7 +79,7 @@ class ScriptHost:
     @cached_property
     def engine(self) -> Engine:
         """The Lua engine. It is built on first use, because most simulated nodes run no script."""
-        return new_engine(self.config.script_memory_max, log_words)
+        return new_engine(self._replica.this_node.budget.bounded("script_memory_max"), log_words)
 
     def start(self) -> None:
         """Build the engine now, so that the first script does not wait for it."""

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Final
 
-from kvservice.dispatch.slicing.scheduler import SliceScheduler, Task
+from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import Sliced
 from kvservice.state_machine.machine import Machine
@@ -37,6 +37,8 @@ class LongEntries:
         """Called when an entry is unfinished after its first slice."""
         self.on_ended: Callable[[], None] = lambda: None
         """Called when such an entry is fully applied."""
+        self.must_wait: Callable[[], bool] = bool
+        """Returns whether an entry has to pause before its first command (process/memory_watch)."""
         self.is_in_batch = False
         """Whether compiled code is running a ``CommandBatch``, whose state would not survive an event-loop turn."""
         self.is_long = False
@@ -52,15 +54,35 @@ class LongEntries:
 
     def apply(self, work: Callable[[], None]) -> bool:
         """Start the work of applying an entry; return whether it continues in later turns. Hot path."""
+        if self.must_wait():
+            task = self._after_wait(work)
+        elif self._first_slice(work):
+            task = self._later_slices()
+        else:
+            return False
+        self._scheduler.add(self, task, next(task))
+        self.on_paused()
+        return True
+
+    def _first_slice(self, work: Callable[[], None]) -> bool:
         self._first_until_ns = perf_counter_ns() + self.first_slice_ns
         self.is_long = False
         if not self._slices.begin(work):
             return False
         self._first_until_ns = None
-        task = self._later_slices()
-        self._scheduler.add(self, task, next(task))
-        self.on_paused()
         return True
+
+    def _after_wait(self, work: Callable[[], None]) -> Task:
+        # Reads are held as during any pause, because other nodes may have answered from this entry already.
+        self._machine.set_paused(True)
+        yield POLL_SECONDS
+        while self.must_wait():
+            yield POLL_SECONDS
+        self._machine.set_paused(False)
+        if self._first_slice(work):
+            yield from self._later_slices()
+        else:
+            self.on_ended()
 
     def abandon(self) -> None:
         """Stop applying the entry. The machine must not be used again."""

@@ -56,16 +56,19 @@ def request_id_of(request: Request) -> str:
 @asynccontextmanager
 async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterator[bytearray]:
     """Read the body, and count it in the node's budget for pending requests. Raises HttpError, Overloaded."""
-    _check_length(int(request.headers.get("content-length", 0)), bytes_max)
+    announced_bytes = int(request.headers.get("content-length", 0))
+    _check_length(announced_bytes, bytes_max)
     body = bytearray()
     try:
-        async for chunk in request.stream():
-            _check_length(len(body) + len(chunk), bytes_max)
-            gate.take(len(chunk))
-            body += chunk
+        with gate.requests.reading() as wait_for_room:
+            async for chunk in request.stream():
+                _check_length(len(body) + len(chunk), bytes_max)
+                await wait_for_room(max(announced_bytes, len(body)), len(chunk))
+                gate.requests.take(len(chunk), len(body))
+                body += chunk
         yield body
     finally:
-        gate.give_back(len(body))
+        gate.requests.give_back(len(body))
 
 
 def _check_length(size_bytes: int, bytes_max: int) -> None:

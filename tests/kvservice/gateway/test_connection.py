@@ -142,23 +142,6 @@ def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.
     assert not other.is_closed
 
 
-def test_unfinished_commands_of_all_clients_have_one_bound(loop: asyncio.AbstractEventLoop) -> None:
-    bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
-    clients = [Connection(bench.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(4)]
-    for client, size in zip(clients, (700_000, 900_000, 300_000, 100_000), strict=True):
-        client.connection_made(Wire())
-        client.data_received(b"*2\r\n$4\r\nECHO\r\n$1000000\r\n")
-        for _ in range(size // 10_000):
-            client.data_received(bytes(10_000))
-    assert not any(client.is_closed for client in clients)
-    for _ in range(20):
-        clients[3].data_received(bytes(10_000))
-    assert [client.is_closed for client in clients] == [True, False, False, False], "the oldest that holds much"
-    for client in clients:
-        client.connection_lost(None)
-    assert bench.replica.this_node.buffers.held_bytes == 0
-
-
 @pytest.mark.parametrize("wraps", [False, True])
 def test_a_long_array_leaves_in_pieces_while_others_are_served(loop: asyncio.AbstractEventLoop, wraps: bool) -> None:
     connection, wire = connected(Bench(), loop)

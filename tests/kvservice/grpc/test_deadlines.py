@@ -79,7 +79,7 @@ async def test_callers_of_one_turn_give_up_one_by_one() -> None:
         assert (await patient).applied
         assert [entry.key for entry in (await client.kv.Scan(kv_pb2.ScanRequest())).entries] == [b"patient"]
         await until(lambda: node.api.gate.running == 0)
-        assert node.api.gate.request_bytes == 0
+        assert node.api.gate.requests.size_bytes == 0
         assert node.api.gate.methods["redan.kv.v1.KVService/Set"].by_code == {
             "OK": 1,
             "CANCELLED": 1,

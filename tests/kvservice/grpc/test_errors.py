@@ -237,7 +237,7 @@ async def test_a_call_past_its_deadline_may_still_be_applied(node: Node) -> None
     await until(lambda: running.api.gate.methods["redan.kv.v1.KVService/Set"].by_code.get("CANCELLED") == 1)
     running.log.release()
     await until(lambda: running.machine.databases[0].get(b"k") == b"v")
-    assert running.api.gate.request_bytes == 0
+    assert running.api.gate.requests.size_bytes == 0
 
 
 async def test_bytes_that_are_no_message_are_refused(node: Node) -> None:
@@ -272,10 +272,10 @@ async def test_a_reply_that_is_too_long_is_an_error_and_not_a_broken_call(node: 
 
 async def test_requests_in_memory_are_bounded(node: Node) -> None:
     running, client = node
-    running.api.gate.take(running.config.query_buffer_bytes_max)
+    running.api.gate.requests.take(running.config.query_buffer_bytes_max)
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("RESOURCE_EXHAUSTED", "OVERLOADED", "not_applied")
-    running.api.gate.give_back(running.config.query_buffer_bytes_max)
+    running.api.gate.requests.give_back(running.config.query_buffer_bytes_max)
     assert (await client.kv.Set(kv_pb2.SetRequest(key=b"k"))).applied
 
 

@@ -237,10 +237,10 @@ async def test_requests_and_calls_that_wait_are_counted_like_others(node: Node) 
     gate = running.api.gate
     call = asyncio.ensure_future(client.kv.Set(set_request()))
     await until(lambda: gate.running == 1)
-    assert gate.request_bytes == set_request().ByteSize()
+    assert gate.requests.size_bytes == set_request().ByteSize()
     running.log.release()
     await call
-    assert (gate.running, gate.request_bytes) == (0, 0)
+    assert (gate.running, gate.requests.size_bytes) == (0, 0)
     assert gate.methods[SET].by_code == {"OK": 1}
     assert sum(gate.methods[SET].buckets) == 1
     assert gate.methods[GET].by_code == {"OK": 1}
@@ -250,9 +250,9 @@ async def test_with_too_many_bytes_waiting_a_call_is_refused() -> None:
     async with serving(query_buffer_bytes_max=1024 * 1024, value_bytes_max=65_536) as (running, client):
         await become_known(client)
         gate = running.api.gate
-        gate.take(1024 * 1024)
+        gate.requests.take(1024 * 1024)
         assert (await failure_of(client.kv.Set(set_request()))).reason == "OVERLOADED"
-        gate.give_back(1024 * 1024)
+        gate.requests.give_back(1024 * 1024)
         assert (await client.kv.Set(set_request())).applied
 
 

@@ -158,7 +158,7 @@ async def send_and_look(node: LocalNode, sent: bytes, cuts: list[int]) -> None:
             for _ in range(2):
                 assert (await other.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))).applied
     await until(lambda: front.connections == 0 and not server._tasks and node.api.gate.running == 0)
-    assert (front.held_bytes, node.api.gate.request_bytes) == (0, 0)
+    assert (front.held_bytes, node.api.gate.requests.size_bytes) == (0, 0)
 
 
 @pytest.mark.slow

@@ -203,19 +203,19 @@ async def test_a_client_that_does_not_read_is_not_read_from(node: Node) -> None:
     sender = asyncio.create_task(send())
     gate = running.api.gate
     size = batch(0, *["GET large"] * 4).ByteSize()
-    await until(lambda: gate.request_bytes >= BATCHES_MAX * size)
+    await until(lambda: gate.requests.size_bytes >= BATCHES_MAX * size)
     # The server goes on for others, and takes no further batch of this client, which has hundreds to send.
     size = batch(999, *["GET large"] * 4).ByteSize()
     for _ in range(50):
         assert (await client.execute(b"PING")).status == "PONG"
-        assert gate.request_bytes <= (BATCHES_MAX + 2) * size
+        assert gate.requests.size_bytes <= (BATCHES_MAX + 2) * size
     for number in range(20):
         response = await next_of(call)
         assert response.batch_id == number
         assert [len(value.bulk) for value in response.values] == [1_000_000] * 4
     sender.cancel()
     call.cancel()
-    await until(lambda: gate.request_bytes == 0)
+    await until(lambda: gate.requests.size_bytes == 0)
     assert not running.replica.this_node.sessions
 
 
@@ -231,10 +231,10 @@ async def test_bytes_of_waiting_batches_are_bounded(node: Node) -> None:
 
     sender = asyncio.create_task(send())
     gate = running.api.gate
-    await until(lambda: gate.request_bytes > BATCH_BYTES // 2)
+    await until(lambda: gate.requests.size_bytes > BATCH_BYTES // 2)
     for _ in range(50):
         assert (await client.execute(b"PING")).status == "PONG"
-        assert gate.request_bytes <= BATCH_BYTES
+        assert gate.requests.size_bytes <= BATCH_BYTES
     running.log.release()
     for number in range(30):
         assert (await next_of(call)).batch_id == number
@@ -285,7 +285,7 @@ async def test_a_killed_stream_ends_while_its_client_does_not_read(node: Node, a
         await call.write(batch(2, "SET k v"))
         await until(lambda: running.machine.databases[0].get(b"k") == b"v")
         assert (await client.execute(b"CLIENT", b"KILL", b"ID", b"%d" % session.id)).integer == 1
-        await until(lambda: not running.replica.this_node.sessions and running.api.gate.request_bytes == 0)
+        await until(lambda: not running.replica.this_node.sessions and running.api.gate.requests.size_bytes == 0)
         assert [value.bulk for value in (await next_of(call)).values] == [b"x" * 1_000_000] * 10
         failure = await failure_of(call.read())
     assert (failure.code.name, failure.reason) == ("ABORTED", "SESSION_ENDED")
@@ -311,9 +311,9 @@ async def test_a_client_that_goes_away_leaves_nothing_behind(node: Node) -> None
     running.log.is_held = True
     call = client.kv.Pipeline()
     await call.write(batch(1, "SET k v"))
-    await until(lambda: running.api.gate.request_bytes > 0)
+    await until(lambda: running.api.gate.requests.size_bytes > 0)
     call.cancel()
-    await until(lambda: running.api.gate.request_bytes == 0 and not running.replica.this_node.sessions)
+    await until(lambda: running.api.gate.requests.size_bytes == 0 and not running.replica.this_node.sessions)
     running.log.release()
     await until(lambda: running.machine.databases[0].get(b"k") == b"v")
 

@@ -308,6 +308,6 @@ async def test_the_request_of_a_response_stream_counts_until_the_call_ends(has_f
     async with serving(grpc_front=has_front) as (node, client):
         watch = client.channel.unary_stream("/redan.kv.v1.KVService/Watch")(padded)
         await watch.read()
-        assert node.api.gate.request_bytes == len(padded)
+        assert node.api.gate.requests.size_bytes == len(padded)
         watch.cancel()
-        await until(lambda: node.api.gate.request_bytes == 0)
+        await until(lambda: node.api.gate.requests.size_bytes == 0)

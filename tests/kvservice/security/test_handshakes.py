@@ -1,7 +1,9 @@
 """The bounds of unfinished TLS handshakes."""
 
 import asyncio
+import select
 import socket
+from collections import Counter
 from contextlib import ExitStack
 
 import pytest
@@ -32,3 +34,38 @@ async def test_the_handshakes_of_one_host_do_not_displace_that_of_another(monkey
         await until(lambda: sum(one.fileno() < 0 for one in accepted) >= 3)
         assert [one.fileno() >= 0 for one in accepted] == [True, False, False, False, True, True]
         await port.close()
+
+
+async def started_by_turn(monkeypatch, turn_seconds, staying, leaving=0):
+    """Return how many handshakes start in each turn. Some clients leave after their hello."""
+    started, failed, turn = Counter(), [], 0
+    monkeypatch.setattr(handshakes, "monotonic", lambda: turn * turn_seconds, raising=False)
+
+    async def secure(connected):
+        started[turn] += 1
+        connected.close()
+
+    port = handshakes.Handshakes(secure, lambda: 1000, lambda _host, error: failed.append(error))
+    listener = socket.create_server(("127.0.0.1", 0))
+    port.listen([listener], 128)
+    with ExitStack() as stack:
+        for number in range(leaving + staying):
+            client = stack.enter_context(socket.create_connection(listener.getsockname()))
+            client.send(b"\x16")
+            if number < leaving:
+                client.close()
+        while started.total() + len(failed) < staying + leaving and turn < 100_000:
+            turn += 1
+            await asyncio.sleep(0)
+        await port.close()
+    return list(started.values())
+
+
+async def test_long_turns_start_more_handshakes_than_short_ones(monkeypatch):
+    assert await started_by_turn(monkeypatch, 0.0001, 10) == [1] * 10
+    assert await started_by_turn(monkeypatch, 1.0, 2 * 32) == [32, 32]
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close behind unread input")
+async def test_no_handshake_starts_for_a_client_that_has_gone(monkeypatch):
+    assert await started_by_turn(monkeypatch, 0.0001, staying=1, leaving=20) == [1]

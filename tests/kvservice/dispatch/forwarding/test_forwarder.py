@@ -51,10 +51,10 @@ def test_a_request_is_closed_when_it_is_long(monkeypatch: pytest.MonkeyPatch) ->
     assert peer.taken() == [OK] * 8
 
 
-def test_more_than_may_wait_is_refused_in_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder_module, "BYTES_MAX", 2000)
+def test_more_than_may_wait_is_refused_in_its_place() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
+    n2.replica.status.log_bytes_max = 2000
     peer, other = n2.peer(), n2.peer()
     for number in range(6):
         n2.send(peer, f"SET k {number}")
@@ -73,10 +73,10 @@ def test_more_than_may_wait_is_refused_in_its_place(monkeypatch: pytest.MonkeyPa
     assert n2.replica.forwarder.bytes_pending == 0
 
 
-def test_one_call_that_is_longer_than_all_that_may_wait_is_sent_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder_module, "BYTES_MAX", 2000)
+def test_one_call_that_is_longer_than_all_that_may_wait_is_sent_alone() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
+    n2.replica.status.log_bytes_max = 2000
     peer, other = n2.peer(), n2.peer()
     n2.send(peer, f"SET k {'v' * 5000}")
     n2.send(other, "GET k")

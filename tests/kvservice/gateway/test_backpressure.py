@@ -1,0 +1,112 @@
+"""A node reads no more from its clients than fits its memory budget, and no client can make it stop for good."""
+
+import asyncio
+
+import pytest
+
+from kvservice.dispatch.backpressure import STALL_POLLS
+from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
+from kvservice.gateway.outbox import Outbox
+from kvservice.node import memory_budget
+from kvservice.protocol.limits import Limits
+from tests.kvservice.fake_node import resp
+from tests.kvservice.gateway.test_connection import Wire, small_bench
+
+QUEUED_BYTES = 100_000
+SET = resp("SET key " + "v" * 10_000)
+LONG_SET = resp("SET key " + "v" * 900_000)
+OK = b"+OK\r\n"
+
+
+class Client(Wire):
+    """A socket with input that is read only while the node wants to."""
+
+    def __init__(self, bench, text):
+        super().__init__()
+        self.unread, self.is_paused = text, False
+        loop = asyncio.get_running_loop()
+        self.connection = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon))
+        self.connection.connection_made(self)
+
+    def pause_reading(self):
+        self.is_paused = True
+
+    def resume_reading(self):
+        self.is_paused = False
+
+
+@pytest.fixture
+def bench(monkeypatch):
+    monkeypatch.setattr(memory_budget, "QUEUED_BYTES_MAX", QUEUED_BYTES)
+    return small_bench()
+
+
+async def run(bench, clients, turns, *, commits=True):
+    for _ in range(turns):
+        for client in clients:
+            if client.unread and not client.is_paused:
+                text, client.unread = client.unread[:READ_SLICE_BYTES], client.unread[READ_SLICE_BYTES:]
+                client.connection.data_received(text)
+        bench.turn()
+        if commits:
+            bench.commit()
+        bench.fire_timers()
+        bench.turn()
+        await asyncio.sleep(0)
+        bench.connections.check_invariants()
+
+
+async def test_writers_wait_for_a_slow_log_and_short_commands_do_not(bench):
+    writers = [Client(bench, SET * 20) for _ in range(10)]
+    assert not bench.replica.this_node.budget.is_limiting_clients
+    await run(bench, writers, 20, commits=False)
+    assert QUEUED_BYTES // 2 < sum(map(len, bench.payloads())) < 2 * QUEUED_BYTES
+    assert bench.replica.this_node.budget.is_limiting_clients
+
+    probe, deleter = Client(bench, resp("PING")), Client(bench, resp("DEL other"))
+    await run(bench, [probe, deleter], 3, commits=False)
+    assert probe.sent == b"+PONG\r\n"
+    assert bench.payloads()[-1] == resp("DEL other")
+
+    await run(bench, writers, 100)
+    assert [writer.sent for writer in writers] == [OK * 20] * 10
+
+
+async def test_a_writer_that_the_log_keeps_up_with_never_waits(bench):
+    writer = Client(bench, SET * 100)
+    await run(bench, [writer], 100)
+    assert (writer.sent, bench.replica.this_node.budget.times_limited) == (OK * 100, 0)
+
+
+@pytest.mark.parametrize("text", [LONG_SET, resp("MULTI") + SET * 80 + resp("EXEC")], ids=["value", "transaction"])
+async def test_long_requests_that_do_not_fit_together_arrive_one_after_another(bench, text):
+    writers = [Client(bench, text) for _ in range(6)]
+    await run(bench, writers, 500)
+    assert [(writer.connection.is_closed, writer.sent[-5:]) for writer in writers] == [(False, OK)] * 6
+    assert bench.replica.this_node.buffers.held_bytes == 0
+
+
+async def test_half_sent_requests_delay_a_writer_and_are_closed_oldest_first(bench):
+    clients = [*(Client(bench, LONG_SET[:-10]) for _ in range(3)), Client(bench, LONG_SET)]
+    await run(bench, clients, 4 * (STALL_POLLS + 70))
+    assert clients[-1].sent == OK
+    assert [client.connection.is_closed for client in clients] == [True, True, False, False]
+    for client in clients:
+        client.connection.connection_lost(None)
+    assert bench.replica.this_node.buffers.held_bytes == 0
+
+
+async def test_commands_behind_a_blocked_one_count_as_buffers_and_stop_nobody(bench):
+    blocked, writer = Client(bench, resp("BLPOP list 0") + SET * 20), Client(bench, SET * 50)
+    await run(bench, [blocked, writer], 100)
+    assert (blocked.sent, writer.sent) == (b"", OK * 50)
+    assert bench.replica.this_node.buffers.held_bytes > QUEUED_BYTES
+
+
+async def test_the_waiting_input_of_a_client_that_has_gone_is_dropped(bench):
+    writer, gone = Client(bench, SET * 20), Client(bench, SET.replace(b"key", b"bye"))
+    await run(bench, [writer], 20, commits=False)
+    await run(bench, [gone], 1, commits=False)
+    gone.connection.connection_lost(None)
+    await run(bench, [writer], 50)
+    assert b"".join(bench.payloads()) == SET * 20

@@ -1,0 +1,89 @@
+"""The shares of the memory budget, and what a node does about a snapshot when memory is short."""
+
+import pytest
+
+from kvservice.node import memory_budget
+from kvservice.node.memory_budget import MemoryBudget
+from kvservice.process.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
+from kvservice.protocol.reply import OK
+from kvservice.settings.config import GB, MB, Config
+from tests.kvservice.fake_node import Bench
+
+
+@pytest.mark.parametrize(
+    ("system_bytes", "settings", "queued_log_buffer_mb"),
+    [
+        (GB, {"maxmemory": 512 * MB}, (13, 104, 69)),
+        (64 * GB, {"maxmemory": 512 * MB, "process_memory_max": GB}, (13, 104, 69)),
+        (64 * GB, {"maxmemory": 512 * MB}, (13, 104, 10_821)),
+        (64 * GB, {}, (64, 256, 5445)),
+        (GB, {"maxmemory": 2 * GB, "value_bytes_max": 64 * MB}, (4, 32, 65)),
+    ],
+)
+def test_the_shares_follow_the_limit_and_maxmemory(monkeypatch, system_bytes, settings, queued_log_buffer_mb):
+    monkeypatch.setattr(memory_budget, "process_memory_bytes", lambda: system_bytes)
+    budget = MemoryBudget(Config(**settings))
+    shares = budget.queued_bytes_max, budget.log_bytes_max, budget.buffer_bytes_max
+    assert tuple(share // MB for share in shares) == queued_log_buffer_mb
+
+
+def test_the_budget_lowers_a_default_but_not_a_setting():
+    assert MemoryBudget(Config(process_memory_max=GB)).bounded("script_memory_max") // MB == 69
+    assert MemoryBudget(Config(process_memory_max=GB, script_memory_max=GB)).bounded("script_memory_max") == GB
+
+
+class Saving(Bench):
+    """A node of 1 GiB in the middle of a snapshot."""
+
+    def __init__(self, resident_mb):
+        super().__init__(process_memory_max=GB, maxmemory=512 * MB)
+        self.resident_bytes, self.client = resident_mb * MB, self.peer()
+        budget = self.replica.this_node.budget
+        budget.read_resident_bytes = lambda: self.resident_bytes
+        watch = MemoryWatch(budget, self.machine, lambda: self.now_s)
+        self.replica.runner.long_entries.must_wait = watch.delays_entry
+        self.ends_long_entries = False
+        self.write_all()
+        self.walk = self.machine.begin_walk()
+        self.run(self.client, "SET key old")
+
+    def write_all(self):
+        return self.run(self.client, *(f"SET key{number} {'v' * 100}" for number in range(500)))
+
+    def wait(self):
+        for _ in range(4):
+            self.fire_timers()
+            self.turn()
+
+
+@pytest.mark.parametrize("is_disk_stuck", [False, True])
+def test_an_entry_and_later_reads_wait_for_the_snapshot_while_short_memory_grows(is_disk_stuck):
+    node = Saving(900)
+    reader = node.peer()
+    node.resident_bytes += 1000
+    assert node.run(node.client, "SET key new") == node.run(reader, "GET key") == []
+    node.wait()
+    assert node.client.taken() == []
+    if is_disk_stuck:
+        node.now_s += WAIT_SECONDS_MAX
+    else:
+        node.walk.next_slice(8000)
+    node.wait()
+    assert (node.client.taken(), reader.taken()) == ([OK], [b"new"])
+
+
+@pytest.mark.parametrize(("before_mb", "after_mb"), [(600, 800), (1000, 1000)])
+def test_nothing_waits_while_memory_is_ample_or_does_not_grow(before_mb, after_mb):
+    node = Saving(before_mb)
+    node.resident_bytes = after_mb * MB
+    assert node.write_all() == [OK] * 500
+    assert node.walk.next_slice(1)
+
+
+@pytest.mark.parametrize("readings_mb", [[1000], [700, 1000]], ids=["between entries", "within an entry"])
+def test_a_snapshot_is_given_up_near_the_limit(readings_mb):
+    node, readings = Saving(700), iter(readings_mb)
+    node.replica.this_node.budget.read_resident_bytes = lambda: next(readings, 1000) * MB
+    assert node.write_all() == [OK] * 500
+    with pytest.raises(MemoryError):
+        node.walk.next_slice(1)
