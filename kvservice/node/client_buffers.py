@@ -78,7 +78,13 @@ class ClientBuffers:
         self.held_bytes -= size_bytes
 
     def _make_room(self) -> None:
-        while self.held_bytes > self.bytes_max and self._held:
+        budget, bytes_max = self._budget, self.bytes_max
+        if self.held_bytes > budget.buffer_bytes_max:
+            # Near the limit of the process, as during a snapshot, there is room for the share of one client only.
+            budget.measure()
+            if budget.free_bytes < budget.reserve_bytes * 2 // 3:
+                bytes_max = min(bytes_max, budget.buffer_bytes_max)
+        while self.held_bytes > bytes_max and self._held:
             holder = self._next_to_evict()
             size_bytes = self._held.pop(holder)
             self.held_bytes -= size_bytes

@@ -59,7 +59,9 @@ class MemoryBudget:
         if config.maxmemory and not config.process_memory_max:
             target_bytes = min(target_bytes, config.maxmemory + max(config.maxmemory, HEADROOM_BYTES_MIN))
         self.size_bytes = size_bytes = self._budget_within(target_bytes)
-        self._short_bytes = target_bytes - min(size_bytes // 2, RESERVE_BYTES_MAX)
+        self.reserve_bytes = min(size_bytes // 2, RESERVE_BYTES_MAX)
+        self.short_bytes = target_bytes - self.reserve_bytes
+        """The resident memory above which memory is short."""
         self.queued_bytes_max = min(size_bytes // 32, QUEUED_BYTES_MAX)
         """Unanswered requests of this node's clients. Likewise the entries kept for peers, and in flight to each."""
         self.log_bytes_max = min(size_bytes // 4, LOG_BYTES_MAX)
@@ -81,7 +83,12 @@ class MemoryBudget:
     def measure(self) -> None:
         """Update ``resident_bytes`` and ``is_short``, which takes about 15 us."""
         self.resident_bytes = self.read_resident_bytes()
-        self.is_short = self.resident_bytes > self._short_bytes
+        self.is_short = self.resident_bytes > self.short_bytes
+
+    @property
+    def free_bytes(self) -> int:
+        """What was left below the limit at the last ``measure``."""
+        return self.limit_bytes - self.resident_bytes
 
     def note_limited(self) -> None:
         """Record that a client is slowed down, refused or closed for lack of memory."""

@@ -23,9 +23,11 @@ from kvservice.state_machine.snapshot import SnapshotWalk
 SAVED_PER_GROWN: Final = 8
 """Once memory is short, it grows by at most an eighth of what the snapshot has left to save."""
 WAIT_SECONDS_MAX: Final = 0.5
-LAST_SHARE: Final = 8
-"""A snapshot is given up when less than this share of the budget is free."""
+LAST_SHARE: Final = 4
+"""A snapshot is given up when less than this share of the budget's reserve is free."""
 GIVE_BACK_SECONDS: Final = 1.0
+GIVE_BACK_FACTOR: Final = 50
+"""However large the heap is, returning its pages takes at most a fiftieth of the time."""
 
 
 class MemoryWatch:
@@ -44,11 +46,14 @@ class MemoryWatch:
         self._wait_until_s = self._give_back_s = 0.0
 
     def tick(self) -> None:
-        """Measure, and return free pages to the system while memory is short."""
-        self._budget.measure()
-        if self._budget.is_short and self._now() >= self._give_back_s:
+        """Measure, and return free pages to the system before memory is short: large blocks cannot reuse them."""
+        budget = self._budget
+        budget.measure()
+        is_near = budget.resident_bytes > budget.short_bytes - budget.reserve_bytes // 2
+        if is_near and self._now() >= self._give_back_s:
+            started_s = self._now()
             allocator.give_back()
-            self._give_back_s = self._now() + GIVE_BACK_SECONDS
+            self._give_back_s = started_s + max(GIVE_BACK_SECONDS, GIVE_BACK_FACTOR * (self._now() - started_s))
 
     def delays_entry(self) -> bool:
         """Return whether the next entry has to wait for the running snapshot. Ask again until it does not."""
@@ -77,7 +82,7 @@ class MemoryWatch:
     def _abandon_at_limit(self) -> None:
         walk, budget = self._walk(), self._budget
         budget.measure()
-        free_bytes, last_bytes = budget.limit_bytes - budget.resident_bytes, budget.size_bytes // LAST_SHARE
+        free_bytes, last_bytes = budget.free_bytes, budget.reserve_bytes // LAST_SHARE
         # A node that is always near its limit, or beyond one that nothing enforces, must still take snapshots.
         growth_max = free_bytes // 2 if free_bytes > 0 else last_bytes
         if walk is not None and free_bytes < last_bytes and budget.resident_bytes - self._first_bytes > growth_max:

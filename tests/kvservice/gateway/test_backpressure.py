@@ -9,7 +9,7 @@ from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.node import memory_budget
 from kvservice.protocol.limits import Limits
-from tests.kvservice.fake_node import resp
+from tests.kvservice.fake_node import Bench, resp
 from tests.kvservice.gateway.test_connection import Wire, small_bench
 
 QUEUED_BYTES = 100_000
@@ -110,3 +110,14 @@ async def test_the_waiting_input_of_a_client_that_has_gone_is_dropped(bench):
     gone.connection.connection_lost(None)
     await run(bench, [writer], 50)
     assert b"".join(bench.payloads()) == SET * 20
+
+
+@pytest.mark.parametrize(("resident_mb", "kept"), [(700, 13), (900, 6)])
+async def test_client_buffers_get_less_near_the_limit_of_the_process(resident_mb, kept):
+    bench = Bench(process_memory_max="1gb", maxmemory="512mb")
+    node = bench.replica.this_node
+    node.budget.read_resident_bytes = lambda: resident_mb << 20
+    connections = [Client(bench, b"").connection for _ in range(20)]
+    for connection in connections:
+        connection.count_coming(10 << 20)
+    assert sum(not connection.is_closed for connection in connections) == kept
