@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvservice.dispatch.status import Timers
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
 
@@ -58,11 +58,17 @@ class Backpressure:
     """The input of one node."""
 
     def __init__(
-        self, budget: MemoryBudget, buffers: ClientBuffers, timers: Timers, count_log_bytes: Callable[[], int]
+        self,
+        budget: MemoryBudget,
+        buffers: ClientBuffers,
+        status: ReplicaStatus,
+        timers: Timers,
+        count_log_bytes: Callable[[], int],
     ) -> None:
         # count_log_bytes: the writes that wait for a commit, also those of other nodes and of clients that have gone.
         self._budget = budget
         self._buffers = buffers
+        self._status = status
         self._timers = timers
         self.count_log_bytes = count_log_bytes
         self.is_full = False
@@ -112,6 +118,9 @@ class Backpressure:
         self._counters = dict.fromkeys(sizes)
         # Followers have their own shares. Their writes count only near the point where the log would refuse writes.
         self._queued_bytes = max(sum(sizes.values()), self.count_log_bytes() - self._budget.log_bytes_max // 2)
+        if self._status.node.is_stalled and not self._budget.is_short:
+            # Writes are refused now, which their clients have to learn, and reads must not wait for the log.
+            self._queued_bytes = 0
 
     # -- long requests ------------------------------------------------------------------------------------------------
 

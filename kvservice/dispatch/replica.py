@@ -137,7 +137,7 @@ class Replica:
         self.this_node.change_shared = lambda command, answered: client.ask(0, [command], answered)
         budget = self.this_node.budget
         self.admitted_writes.process_bytes = budget.limit_bytes
-        self.backpressure = Backpressure(budget, self.this_node.buffers, timers, lambda: router.bytes_pending)
+        self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
         runner.on_answered.append(self.backpressure.wake_soon)
         rights = self.this_node.rights
         self.shared_calls = SharedCalls(runner, router, self.this_node, ids, timers)

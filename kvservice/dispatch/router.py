@@ -130,7 +130,7 @@ class Router:
     def bytes_pending(self) -> int:
         """The size of the writes that wait for the log, and of the calls that wait for the leader."""
         open_bytes = 0 if self._open is None else self._open.payload_bytes + self._open.forwarded_bytes
-        return open_bytes + self.node.bytes_pending + self.forwarder.bytes_pending
+        return open_bytes + self.node.bytes_pending + self.node.unsynced_bytes + self.forwarder.bytes_pending
 
     def check_invariants(self) -> None:
         """Assert that every call that waits here counts as pending, and that something is going to send it."""

@@ -270,6 +270,8 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
             finally:
                 gate.requests.give_back(taken)
                 stats.lasted(perf_counter_ns() - started_ns)
+        # grpc.aio keeps the frames of an aborted call until the next garbage collection.
+        del raw
         await end_with(context, error)
         raise AssertionError("abort_with_status returned")
 

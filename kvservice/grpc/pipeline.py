@@ -107,9 +107,7 @@ class Pipeline:
                 ):
                     self._room.clear()
                     await self._room.wait()
-                if self._backend.replica.backpressure.is_full:
-                    with self._gate.requests.reading() as wait_for_room:
-                        await wait_for_room(0, size_bytes)
+                await self._gate.requests.wait_for_room(size_bytes)
         except grpc.aio.InternalError:
             await put(SessionEnded())  # the client has gone
         except Exception as exception:

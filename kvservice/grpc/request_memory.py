@@ -8,9 +8,9 @@ Leaves to the caller: giving back all that it takes.
 
 from __future__ import annotations
 
-from asyncio import Event, Timeout, get_running_loop, timeout
+from asyncio import Event, Semaphore, Timeout, get_running_loop, timeout
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 import grpc
@@ -20,6 +20,10 @@ from kvservice.errors import Overloaded
 from kvservice.grpc.front_context import FrontContext
 from kvservice.node.memory_budget import MemoryBudget
 
+UNSEEN_BYTES: Final = 32 * 1024 * 1024
+"""The assumed memory of a request that grpc.aio is receiving: two copies of a large value."""
+TURN_SECONDS: Final = 2.0
+"""A request that takes longer to arrive no longer delays others."""
 MEASURE_SECONDS: Final = 0.02
 """grpc.aio receives some tens of megabytes in this time."""
 
@@ -35,6 +39,7 @@ class RequestMemory:
         self._arriving: dict[Timeout, int] = {}
         """The messages that grpc.aio is receiving, oldest first, and the resident memory when each was first seen."""
         self._is_measuring = False
+        self._turns = Semaphore(max(2, budget.buffer_bytes_max // UNSEEN_BYTES))
 
     def take(self, size_bytes: int, earlier_bytes: int = 0) -> None:
         """Reserve memory for a request, or for a further part; hot. Raise Overloaded if others leave no room."""
@@ -73,11 +78,28 @@ class RequestMemory:
             return False
         return True
 
+    async def receive_in_turn(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> object:
+        """Like ``receive``, for the only message of a call. grpc.aio receives few of those at a time."""
+        if isinstance(context, FrontContext):
+            return await context.read()
+        await self._turns.acquire()
+        with ExitStack() as turn:
+            turn.callback(self._turns.release)
+            await self.wait_for_room(LONG_REQUEST_BYTES)
+            turn.callback(get_running_loop().call_later(TURN_SECONDS, turn.close).cancel)
+            return await self.receive(context)
+
+    async def wait_for_room(self, size_bytes: int) -> None:
+        """Wait until a request of about this size may be read."""
+        if self._backpressure.is_full:
+            with self.reading() as wait:
+                await wait(0, size_bytes)
+
     async def receive(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> object:
         """Return a call's next message, or EOF. Raise Overloaded.
 
-        grpc.aio tells nothing of a message before all of it has arrived, and cannot be told to read less. So the
-        calls that it is receiving are refused if memory is short and has grown meanwhile.
+        grpc.aio tells nothing of a message before all of it has arrived. So the calls
+        that it is receiving are refused if memory is short and has grown meanwhile.
         """
         if isinstance(context, FrontContext):
             return await context.read()

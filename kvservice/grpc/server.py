@@ -89,6 +89,8 @@ def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
         ("grpc.max_send_message_length", config.grpc_max_message_bytes),
         ("grpc.max_allowed_incoming_connections", connections_max),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
+        # Otherwise the window of every stream grows to megabytes, which arrive before the node asks for them.
+        ("grpc.http2.bdp_probe", 0),
         ("grpc.keepalive_time_ms", 60_000),
         ("grpc.keepalive_timeout_ms", 20_000),
         # This is the real timeout of a ping. Without it a ping waits a minute, whatever keepalive_timeout_ms says.

@@ -36,6 +36,8 @@ from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 """The paths of the methods that need no credentials."""
+URGENT_PREFIXES: Final = ("/redan.cluster.", "/redan.kv.v1.KVService/Delete", "/redan.kv.v1.KVService/Lease")
+"""The paths of the methods that do not wait for memory on grpc.aio, where the size of a request is unknown."""
 HEALTH_WATCH: Final = "/grpc.health.v1.Health/Watch"
 CALLS_MAX: Final = 128
 """Probes and refusals take milliseconds, so few run at a time. Each may hold a reply of reflection."""
@@ -138,7 +140,9 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             await self._authenticate(context)
             if isinstance(context, FrontContext) and not context.lift_limits():
                 raise Overloaded("the request arrived before this node knew its password, try again")
-            request = requests if handler.request_streaming else _whole(await self._gate.requests.receive(context))
+            memory = self._gate.requests
+            receive = memory.receive if path.startswith(URGENT_PREFIXES) else memory.receive_in_turn
+            request = requests if handler.request_streaming else _whole(await receive(context))
         except RedanError as error:
             forget_frames(error)
             stats = self._gate.methods[path[1:]]
@@ -146,7 +150,10 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             if not handler.response_streaming:
                 stats.lasted(perf_counter_ns() - started_ns)
             return await end_with(context, error)
-        return await _function_of(handler)(request, context)
+        running = _function_of(handler)(request, context)
+        # grpc.aio keeps the frames of an aborted call until the next garbage collection.
+        del request
+        return await running
 
     async def _authenticate(self, context: CallContext) -> None:
         """Raise NoAuthentication, WrongPassword or ProtectedMode, unless a call's credentials turn out to be valid."""

@@ -10,7 +10,7 @@ Leaves to the caller: accounting for replies that are not encoded yet (grpc/sess
 
 from __future__ import annotations
 
-from asyncio import get_running_loop, sleep
+from asyncio import CancelledError, get_running_loop, sleep
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -77,6 +77,12 @@ class UnsentAnswers:
         sent = self.count(context, len(message))
         try:
             await context.write(message)
+        except CancelledError:
+            # grpc.aio keeps the message until the client reads it or goes.
+            if (at_end := sent) is not None:
+                sent = None
+                context.add_done_callback(lambda _context: at_end())  # type: ignore[arg-type]  # the stubs want a class
+            raise
         finally:
             if sent is not None:
                 sent()

@@ -67,6 +67,8 @@ async def check_load(cluster, name, through, meanwhile=lambda: None):
     async with running(LOADS[name], target) as seen:
         await asyncio.gather(asyncio.sleep(LOAD_SECONDS), asyncio.to_thread(meanwhile))
         await asyncio.to_thread(check_service, target)
+    with target.client() as client:
+        cluster.until(lambda: client.info("clients")["connected_clients"] == 1, "the clients to be gone")
     cluster.until_all_applied()
     peaks = [take_peak_mb(node) for node in nodes]
     print(f"{name} through the {through}: peaks of {peaks} MiB, {dict(+seen)}")

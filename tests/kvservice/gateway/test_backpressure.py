@@ -72,6 +72,16 @@ async def test_writers_wait_for_a_slow_log_and_short_commands_do_not(bench):
     assert [writer.sent for writer in writers] == [OK * 20] * 10
 
 
+async def test_a_waiting_writer_is_refused_once_the_log_has_stalled(bench):
+    await run(bench, [Client(bench, SET * 20)], 20, commits=False)
+    writer = Client(bench, SET)
+    await run(bench, [writer], 3, commits=False)
+    assert writer.sent == b""
+    bench.node.is_stalled = True
+    await run(bench, [writer], 3, commits=False)
+    assert writer.sent.startswith(b"-CLUSTERDOWN")
+
+
 async def test_a_writer_that_the_log_keeps_up_with_never_waits(bench):
     writer = Client(bench, SET * 100)
     await run(bench, [writer], 100)

@@ -273,10 +273,12 @@ async def test_a_reply_that_is_too_long_is_an_error_and_not_a_broken_call(node: 
 async def test_requests_in_memory_are_bounded(node: Node) -> None:
     running, client = node
     running.api.gate.requests.take(running.config.query_buffer_bytes_max)
-    failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
+    request = kv_pb2.SetRequest(key=b"k", value=bytes(2000))
+    assert (await client.kv.Set(kv_pb2.SetRequest(key=b"short"))).applied
+    failure = await failure_of(client.kv.Set(request))
     assert (failure.code.name, failure.reason, failure.outcome) == ("RESOURCE_EXHAUSTED", "OVERLOADED", "not_applied")
     running.api.gate.requests.give_back(running.config.query_buffer_bytes_max)
-    assert (await client.kv.Set(kv_pb2.SetRequest(key=b"k"))).applied
+    assert (await client.kv.Set(request)).applied
 
 
 async def test_an_unknown_method_is_unimplemented(node: Node) -> None:

@@ -251,9 +251,9 @@ async def test_with_too_many_bytes_waiting_a_call_is_refused() -> None:
         await become_known(client)
         gate = running.api.gate
         gate.requests.take(1024 * 1024)
-        assert (await failure_of(client.kv.Set(set_request()))).reason == "OVERLOADED"
+        assert (await failure_of(client.kv.Set(set_request(value=bytes(2000))))).reason == "OVERLOADED"
         gate.requests.give_back(1024 * 1024)
-        assert (await client.kv.Set(set_request())).applied
+        assert (await client.kv.Set(set_request(value=bytes(2000)))).applied
 
 
 async def test_a_value_longer_than_a_message_is_an_error() -> None:
