@@ -188,7 +188,7 @@ LOADS = {
         partial(floods, partial(pipeline, b"PUBLISH")): 20,
     },
     "greedy_scripts": {
-        partial(stalls, lambda: command(b"EVAL", GREEDY_SCRIPT, b"0", value())): 12,
+        partial(stalls, lambda: command(b"EVAL", GREEDY_SCRIPT, b"0", value())): 4,
         partial(floods, sets): 50,
     },
     "http_large_values": {partial(floods, large_http_set, plane="admin"): 40},

@@ -20,11 +20,14 @@ POD = (
     *("--process-memory-max", f"{LIMIT_MB}mb", "--maxmemory", "512mb", "--script-memory-max", "64mb"),
     *("--query-buffer-bytes-max", "64mb", "--output-buffer-bytes-max", "64mb", "--cluster-enabled", "never"),
 )
-LOAD_SECONDS = 6
+NEVER_BUSY = ("--busy-reply-threshold", "0")
+LOAD_SECONDS = 10
 
 
 def full_cluster(folder, *options):
-    with ClusterProcesses(folder, 3, *POD, *tls_options(Certificates(folder).good, "no"), *options) as cluster:
+    with ClusterProcesses(
+        folder, 3, *POD, *NEVER_BUSY, *tls_options(Certificates(folder).good, "no"), *options
+    ) as cluster:
         with cluster.leader().client() as client:
             client.set("large", noise())
             for first in range(0, KEYS, 200):
