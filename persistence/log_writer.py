@@ -136,6 +136,8 @@ class LogWriter:
         self.take_prepared: Callable[[int, int], PreparedSegment] = self._prepare_now
         self.replace_full: Callable[[int, int], object] = lambda handle, _sequence: disk.close(handle)
         """Closes a full segment's file, and may reuse its descriptor for the segment with the given sequence."""
+        self.wait_for_space: Callable[[], bool] = bool
+        """Pauses when a segment cannot grow on a full disk, and returns whether to try again."""
         self._disk = disk
         self._salt = salt
         self._always = options.fsync == "always"
@@ -242,7 +244,8 @@ class LogWriter:
                 else:
                     self._disk.pwritev(handle, (header, payload), offset)
                 self.frame_written(perf_counter() - started)
-                self.stats.steps += done < len(batch)
+                if done < len(batch):
+                    self.stats.count_step()
 
     def frame_of(self, batch: Sequence[Append]) -> FrameWrite | None:
         """Build a batch's frame without writing it. The caller writes it, then calls `frame_written`. Hot path.
@@ -354,25 +357,27 @@ class LogWriter:
         self.sync()
         sequence = self.segments[-1].sequence + 1
         prepared = self.take_prepared(sequence, self._next_capacity())
-        self.stats.steps += 1
+        self.stats.count_step()
         _, _, continued_crc = self._control_frame(KIND_CONTINUED)
         carried = self.newest.values()
         needed = HEADER_BYTES + len(padded(encode_records(carried))) + frame_bytes + CONTROL_ROOM_BYTES
         if needed > prepared.capacity:
-            capacity = -(-needed // PAGE_BYTES) * PAGE_BYTES
-            write_zeros(self._disk, prepared.handle, prepared.capacity, capacity)
+            # With some room for what follows, so that the next write need not wait for another segment.
+            capacity = -(-(needed + needed // 16) // PAGE_BYTES) * PAGE_BYTES
+            write_zeros(self._disk, prepared.handle, prepared.capacity, capacity, self.wait_for_space)
+            self.stats.is_waiting_for_space = False
             prepared = prepared._replace(capacity=capacity)
         first_index = self.last_index + 1
         header = encode_header(self._salt, sequence, first_index, prepared.capacity, continued_crc, carried)
         self._disk.pwritev(prepared.handle, (header,), 0)
         self._disk.fsync(prepared.handle)
-        self.stats.steps += 1
+        self.stats.count_step()
         self._write_control(KIND_CONTINUED)
-        self.stats.steps += 1
+        self.stats.count_step()
         full = self._handle
         path = segment_path(self.directory, sequence, first_index)
         self._publish(prepared, SegmentFile(path, sequence, first_index), header)
-        self.stats.steps += 1
+        self.stats.count_step()
         self.replace_full(full, sequence + 1)
 
     def _publish(self, prepared: PreparedSegment, segment: SegmentFile, header: bytes) -> None:
