@@ -30,7 +30,7 @@ that opens thousands of connections at once finishes those meanwhile."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 ACCEPTS_MAX: Final = 100
 """Connections accepted per turn."""
-START_SECONDS: Final = 0.002
+START_SECONDS: Final = 0.004
 """One handshake starts for each such time that the last turn took."""
 STARTS_MAX: Final = 32
 """In one turn."""
@@ -55,6 +55,8 @@ class Handshakes:
         self._started: Unauthenticated[asyncio.Task[None]] = Unauthenticated(asyncio.Task.cancel)
         self._waiting: deque[tuple[socket.socket, asyncio.Future[None]]] = deque()
         """The handshakes that wait for their turn. ``_start_some`` is scheduled while there are any."""
+        self._starts = 1
+        """How many of them start in the next turn."""
 
     def __len__(self) -> int:
         return len(self._unfinished)
@@ -109,13 +111,18 @@ class Handshakes:
         """Wait until a handshake may start. Raises ConnectionAbortedError if its client has gone by then."""
         loop = asyncio.get_running_loop()
         if not self._waiting:
-            loop.call_soon(self._start_some, monotonic())
+            loop.call_soon(self._start_some)
         turn: asyncio.Future[None] = loop.create_future()
         self._waiting.append((connected, turn))
         await turn
 
-    def _start_some(self, last_turn_s: float) -> None:
-        count = max(1, min(STARTS_MAX, int((monotonic() - last_turn_s) / START_SECONDS)))
+    def _measure_turn(self, since_s: float) -> None:
+        self._starts = max(1, min(STARTS_MAX, int((monotonic() - since_s) / START_SECONDS)))
+
+    def _start_some(self) -> None:
+        loop, count = asyncio.get_running_loop(), self._starts
+        # This runs before the handshakes. If their own time counted, slow signatures would start ever more.
+        loop.call_soon(self._measure_turn, monotonic())
         while self._waiting and count:
             connected, turn = self._waiting.popleft()
             if turn.cancelled():
@@ -126,9 +133,7 @@ class Handshakes:
                 turn.set_result(None)
                 count -= 1
         if self._waiting:
-            # The time is taken after these handshakes have started, or slow signatures would start ever more.
-            loop = asyncio.get_running_loop()
-            loop.call_soon(lambda: loop.call_soon(self._start_some, monotonic()))
+            loop.call_soon(self._start_some)
 
     async def _finish(self, connected: socket.socket, host: str) -> None:
         is_taken = False

@@ -63,7 +63,7 @@ async def started_by_turn(monkeypatch, turn_seconds, staying, leaving=0):
 
 async def test_long_turns_start_more_handshakes_than_short_ones(monkeypatch):
     assert await started_by_turn(monkeypatch, 0.0001, 10) == [1] * 10
-    assert await started_by_turn(monkeypatch, 1.0, 2 * 32) == [32, 32]
+    assert await started_by_turn(monkeypatch, 1.0, 65) == [1, 32, 32]
 
 
 @pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close behind unread input")
