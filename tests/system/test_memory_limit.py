@@ -61,14 +61,15 @@ def check_service(node):
         assert client.delete("missing") == 0
 
 
-async def check_load(cluster, name, through, meanwhile=lambda: None):
+async def check_load(cluster, name, through, before=lambda: None):
     nodes = [cluster.leader(), *cluster.followers()]
     target, term = nodes[through == "follower"], nodes[0].status().term
     for node in nodes:
         with node.client() as client, suppress(redis.ResponseError):  # one is running already
             client.bgsave()
+    before()
     async with running(LOADS[name], target) as seen:
-        await asyncio.gather(asyncio.sleep(LOAD_SECONDS), asyncio.to_thread(meanwhile))
+        await asyncio.sleep(LOAD_SECONDS)
         await asyncio.to_thread(check_service, target)
     with target.client() as client:
         cluster.until(lambda: client.info("clients")["connected_clients"] == 1, "the clients to be gone")
@@ -88,16 +89,18 @@ async def test_a_load_during_a_snapshot_fits(cluster, name, through):
     await check_load(cluster, name, through)
 
 
-async def test_a_follower_that_lags_and_one_that_loads_a_snapshot_fit(cluster):
+async def test_a_follower_that_lags_and_loads_a_snapshot_fits(cluster):
     leader, follower = cluster.leader(), cluster.followers()[0]
 
     def fall_behind():
         follower.pause()
-        finished = len(leader.wait_for_events("snapshot_finished"))
-        leader.wait_for_events("snapshot_finished", finished + 3)
+        with leader.client() as client:
+            for _ in range(2):
+                for _ in range(4):
+                    client.set("large", noise())
+                cluster.until(client.save, "a snapshot")
         follower.resume()
         follower.wait_for_events("snapshot_received")
-        cluster.until_all_applied()
 
     await check_load(cluster, "pipelines", "leader", fall_behind)
 
