@@ -55,6 +55,8 @@ class Gate:
         """The simulator sets its own, because no run may depend on a real clock."""
         self._is_poll_due = False
         self._started_ns = self._uncounted_bytes = 0
+        self._read_ahead_bytes = 0
+        """What the front was last allowed. It is renewed only after long reads."""
         groups, machine = replica.runner.command_batches, replica.machine
         groups.read_again = self._read_again
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
@@ -113,8 +115,8 @@ class Gate:
             connections.on_submit()
         runner, router, machine = replica.runner, replica.router, replica.machine
         clock, backpressure = machine.clock, replica.backpressure
-        if front.read_ahead_bytes < UNCOUNTED_BYTES_MAX or backpressure.is_full:
-            front.read_ahead_bytes = backpressure.read_ahead_bytes
+        if not 0 < front.read_ahead_bytes == self._read_ahead_bytes:
+            front.read_ahead_bytes = self._read_ahead_bytes = backpressure.read_ahead_bytes
         self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while self._started_ns - begun_ns < self.poll_ns_max:
