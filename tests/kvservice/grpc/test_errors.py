@@ -281,16 +281,17 @@ async def test_requests_in_memory_are_bounded(node: Node) -> None:
     assert (await client.kv.Set(request)).applied
 
 
-async def test_a_long_request_is_not_read_until_there_is_room(node: Node) -> None:
-    running, client = node
-    queued = [1 << 40]
-    running.replica.backpressure.add(sum(queued), lambda: sum(queued))
-    assert await client.kv.Delete(kv_pb2.DeleteRequest(keys=[b"k"])) is not None
-    call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=bytes(1_000_000)))
-    await until(lambda: running.replica.this_node.budget.times_limited > 10)
-    assert (call.done(), running.api.gate.requests.size_bytes) == (False, 0)
-    queued.clear()
-    assert (await call).applied
+@pytest.mark.parametrize("grpc_front", [True, False])
+async def test_a_long_request_is_not_read_until_there_is_room(grpc_front: bool) -> None:
+    async with serving(grpc_front=grpc_front) as (running, client):
+        queued = [1 << 40]
+        running.replica.backpressure.add(sum(queued), lambda: sum(queued))
+        assert await client.kv.Delete(kv_pb2.DeleteRequest(keys=[b"k"])) is not None
+        call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=bytes(1_000_000)))
+        await until(lambda: running.replica.this_node.budget.times_limited > 10)
+        assert (call.done(), running.api.gate.requests.size_bytes) == (False, 0)
+        queued.clear()
+        assert (await call).applied
 
 
 async def test_an_unknown_method_is_unimplemented(node: Node) -> None:
