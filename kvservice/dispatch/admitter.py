@@ -136,7 +136,8 @@ class Admitter:
         if error is None and status.node.is_stalled and (spec.is_write or spec.is_script):
             error = WritesStalled()
         if error is None and spec.is_write and status.is_log_behind():
-            # Backpressure: writes arrive faster than the log commits them.
+            # Writes arrive faster than the log commits them, and reading less has not been enough.
+            replica.this_node.budget.note_limited()
             error = Overloaded()
         if error is None and spec.is_write and not replica.router.is_forwarding:
             # A follower's keys may be out of date. The leader checks a forwarded write when it arrives there.

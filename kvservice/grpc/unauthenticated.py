@@ -36,6 +36,8 @@ from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 """The paths of the methods that need no credentials."""
+URGENT_PREFIXES: Final = ("/redan.cluster.", "/redan.kv.v1.KVService/Delete", "/redan.kv.v1.KVService/Lease")
+"""The paths of the methods that do not wait for memory on grpc.aio, where the size of a request is unknown."""
 HEALTH_WATCH: Final = "/grpc.health.v1.Health/Watch"
 CALLS_MAX: Final = 128
 """Probes and refusals take milliseconds, so few run at a time. Each may hold a reply of reflection."""
@@ -124,16 +126,10 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         return grpc.stream_unary_rpc_method_handler(run)
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
-        """Choose the handler of a call on grpc.aio. The compiled front makes the same choice itself."""
+        """Wrap every call on grpc.aio, which would otherwise receive any number of requests unseen."""
         handler, path = await continuation(handler_call_details), handler_call_details.method
         if handler is None:
             return AnyMethod().service(handler_call_details)
-        if not path.startswith(PUBLIC_PREFIXES):
-            metadata = handler_call_details.invocation_metadata
-            authorization = next((value for key, value in metadata if key == "authorization"), None)
-            # The address is not known yet, so protected mode is left to the wrapper.
-            if self.accepts(authorization, ""):
-                return handler
         return self.handler_for(path, handler)
 
     # -- methods that need credentials
@@ -144,7 +140,9 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             await self._authenticate(context)
             if isinstance(context, FrontContext) and not context.lift_limits():
                 raise Overloaded("the request arrived before this node knew its password, try again")
-            request = requests if handler.request_streaming else await _only_message(context)
+            memory = self._gate.requests
+            receive = memory.receive if path.startswith(URGENT_PREFIXES) else memory.receive_in_turn
+            request = requests if handler.request_streaming else _whole(await receive(context))
         except RedanError as error:
             forget_frames(error)
             stats = self._gate.methods[path[1:]]
@@ -152,7 +150,10 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             if not handler.response_streaming:
                 stats.lasted(perf_counter_ns() - started_ns)
             return await end_with(context, error)
-        return await _function_of(handler)(request, context)
+        running = _function_of(handler)(request, context)
+        # grpc.aio keeps the frames of an aborted call until the next garbage collection.
+        del request
+        return await running
 
     async def _authenticate(self, context: CallContext) -> None:
         """Raise NoAuthentication, WrongPassword or ProtectedMode, unless a call's credentials turn out to be valid."""
@@ -187,7 +188,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
                 if handler.request_streaming:
                     request = _short_requests(handler, context)
                 else:
-                    request = _short_request(handler, await _only_message(context))
+                    request = _short_request(handler, _whole(await context.read()))
                 if path == HEALTH_WATCH and call.quota is self.short:
                     self._enter(call, self.watches)
                 result = _function_of(handler)(request, context)
@@ -253,8 +254,7 @@ def _function_of(handler: Any) -> Any:
     return handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
 
-async def _only_message(context: CallContext) -> bytes:
-    message: object = await context.read()
+def _whole(message: object) -> bytes:
     if not isinstance(message, bytes):
         raise MalformedStream("the call ends without a whole message")
     return message
