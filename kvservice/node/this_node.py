@@ -101,9 +101,9 @@ class ThisNode:
         Raises RequestError during another reload, or while a snapshot is being written.
         """
         self.shutdown: Callable[[], None] = lambda: None
+        """Begins a graceful shutdown."""
         self.must_save_at_shutdown = False
         """Set by SHUTDOWN SAVE: the last snapshot holds every write, however long that takes."""
-        """Begins a graceful shutdown."""
         self.send_rdb: Callable[[Session], Pending] = _refuse_rdb
         """Sends a client an RDB file. process/rdb_sender replaces it once the state is loaded."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
