@@ -97,3 +97,12 @@ def resident_bytes() -> int:
     except FileNotFoundError:
         unit_bytes = 1 if sys.platform == "darwin" else 1024
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
+
+
+def allocate(handle: int, start: int, end: int) -> None:
+    """Give a range of a file its disk space. Raises OSError."""
+    if hasattr(os, "posix_fallocate"):
+        os.posix_fallocate(handle, start, end - start)
+        return
+    while start < end:
+        start += os.pwrite(handle, bytes(min(1 << 20, end - start)), start)

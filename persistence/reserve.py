@@ -14,6 +14,8 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
+from persistence.portable import allocate
+
 RESERVE: Final = "RESERVE"
 NO_SPACE: Final = (ENOSPC, EDQUOT)
 STEP_BYTES: Final = 64 * 1024
@@ -53,7 +55,7 @@ class Reserve:
             elif size_bytes > held:
                 handle = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 try:
-                    _allocate(handle, held, size_bytes)
+                    allocate(handle, held, size_bytes)
                 finally:
                     os.close(handle)
 
@@ -67,11 +69,3 @@ class Reserve:
                 os.truncate(self._path, max(kept, held - max(size_bytes, STEP_BYTES)))
                 return True
         return False
-
-
-def _allocate(handle: int, start: int, end: int) -> None:
-    if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(handle, start, end - start)
-    else:
-        for offset in range(start, end, STEP_BYTES):
-            os.pwrite(handle, bytes(min(STEP_BYTES, end - offset)), offset)
