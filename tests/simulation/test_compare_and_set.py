@@ -16,8 +16,11 @@ SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000,
 @pytest.mark.slow
 @pytest.mark.parametrize("first_level", [None, 2])
 def test_the_lock_has_one_holder_at_a_time(first_level: int | None) -> None:
-    world = World(1, SWAPPING._replace(first_level=first_level))
-    world.run(30.0)
+    world = World(1, SWAPPING._replace(first_level=first_level, fault_seconds=30))
+    world.run(1.0)
+    if first_level is not None:
+        # The lock's commands need the upgrade, which the faults can delay until the end of the first cycle.
+        world.run(1.0)
     known = next(client.known for client in world.clients if isinstance(client, Swapper))
     assert known.handovers > 5
     assert known.count > 0
