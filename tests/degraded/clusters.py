@@ -266,6 +266,12 @@ class DegradedEtcd(DegradedCluster, Etcd):
         """Return the default of --max-request-bytes, less some room for the key and the header."""
         return 3 * MIB // 2 - 1024
 
+    def leader(self) -> int | None:
+        # A leader whose disk hangs goes on saying that it leads, so a majority must name the node.
+        statuses = self.ask_all(self._status)
+        named = [leader for _, leader in statuses.values()]
+        return next((number for number, (own, _) in statuses.items() if 2 * named.count(own) > len(self.numbers)), None)
+
     def term(self) -> int:
         # Its status has the term of the last applied entry, which leaves out elections that nobody has won yet.
         logs = "".join(log.read_text() for log in self.folder.glob("log*"))

@@ -254,7 +254,11 @@ def test_a_founder_that_starts_late_begins_like_the_others(tmp_path: Path) -> No
             directory.write_cluster_meta(b"", log_created=False)
             shutil.rmtree(directory.wal)
             directory.wal.mkdir()
-        assert cluster.leader().client().set("k", 1)
+        leader = cluster.leader()
+        assert leader.client().set("k", 1)
+        # After such a crash, no leader would remember entries that this node has acknowledged.
+        leader.kill()
+        leader.start()
         late.start()
         assert not late.has_said("quarantine_begun")
         assert late.client().get("k") == b"1"

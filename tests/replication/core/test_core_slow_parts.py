@@ -96,6 +96,30 @@ def test_pieces_keep_the_leader_but_confirm_no_read_and_renew_no_lease():
     assert (raft.role, raft.has_lease, raft.reads.confirmed) == (Role.LEADER, False, 0)
 
 
+@pytest.mark.parametrize("sender", ["n2", "stranger"])
+def test_only_the_pieces_of_a_voter_count_as_progress_towards_a_commit(sender):
+    raft = established(node())
+    raft.progress["n2"].is_learner = True
+    pass_ticks(raft, 5)
+    raft.step(sender, PieceReply(1))
+    assert raft.piece_tick is None
+    raft.step("n3", PieceReply(1))
+    assert raft.piece_tick == raft.ticks
+
+
+def test_skipped_ticks_do_not_advance_the_election_timer_while_a_vote_is_stored():
+    raft = node(term=1)
+    raft.is_saving_hard_state = True
+    raft.count_ticks(10)
+    assert raft.election_elapsed == 0
+
+
+def test_new_round_trips_do_not_delay_a_node_without_a_leader():
+    raft = node(term=1)
+    raft.set_delays(20, {})
+    assert ticks_until_term_grows(raft) == 40
+
+
 def test_a_long_probe_is_repeated_without_its_entries():
     raft = leader(node())
     raft.propose(EntryKind.COMMANDS, 0, bytes(100_000))
