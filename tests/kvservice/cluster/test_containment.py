@@ -48,7 +48,8 @@ class Member:
         self.connections = Connections(self.replica)
         self.raft = lone_raft.node(size=size, terms=[1] * entries)
         self.raft.leader = "n2"
-        self.node = Node(self.raft, None, self.replica.runner, wall_clock_ms=int, monotonic_clock_ms=int)
+        storage = SimpleNamespace(bytes_from=lambda index: 0)
+        self.node = Node(self.raft, storage, self.replica.runner, wall_clock_ms=int, monotonic_clock_ms=int)
         self.replica.node = self.node
         directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
         files = RepairFiles(directory, self.disk, no_crash)
