@@ -99,6 +99,15 @@ def resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
 
 
+def run_queue_seconds() -> float:
+    """Return for how long the main thread has waited for a processor; 0 if the system does not tell."""
+    try:
+        with open("/proc/self/schedstat", "rb") as schedstat:
+            return int(schedstat.read().split()[1]) / 1e9
+    except OSError:
+        return 0.0
+
+
 def allocate(handle: int, start: int, end: int) -> None:
     """Give a range of a file its disk space. Raises OSError."""
     if hasattr(os, "posix_fallocate"):

@@ -43,6 +43,8 @@ SYNC_FACTOR: Final = 10
 STARVED_SHARE: Final = 1 / 3
 CORES_FACTOR: Final = 4
 """An overloaded leader is late too, but it uses as much processor time as a peer could get."""
+SAMPLE_SECONDS_MIN: Final = 0.05
+"""A nearly idle node counts as having used this much processor time, because its few waits say little."""
 
 log = Log("cluster")
 
@@ -57,7 +59,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     is_starved: bool = False
     """Whether the event loop was late for a large share of the time."""
     cores: float = 1.0
-    """The processor time that the node got if it is starved, and otherwise its limit. It has no use for more than 1."""
+    """The processor time that the node got if it is starved, and otherwise what it could get; at most 1."""
     is_stalled: bool = False
     has_handed_over: bool = False
     """Whether it gave up the leadership because of slowness within QUIET_MS."""
@@ -72,12 +74,21 @@ class Condition(Struct, frozen=True, omit_defaults=True):
 
 
 class Resources(NamedTuple):
-    """What the caller measures. The two times are totals since the start."""
+    """What the caller measures. The times are totals since the start."""
 
     late_seconds: float = 0.0
     """How long the event loop has been stalled."""
     processor_seconds: float = 0.0
+    run_queue_seconds: float = 0.0
+    """How long the event loop has waited for a processor."""
     cores_max: float = 1.0
+
+
+def available_cores(before: Resources, now: Resources) -> float:
+    """Estimate the processor time that a node could get: its limit, or its share of a busy machine."""
+    used_seconds = max(SAMPLE_SECONDS_MIN, now.processor_seconds - before.processor_seconds)
+    waited_seconds = max(0.0, now.run_queue_seconds - before.run_queue_seconds)
+    return min(now.cores_max, used_seconds / (used_seconds + waited_seconds))
 
 
 def is_far_better(one: Condition, other: Condition) -> bool:
@@ -181,7 +192,7 @@ class Fitness:
             is_disk_full=self._own.is_disk_full,
             sync_ms=self._node.recent_sync_ms,
             is_starved=is_starved,
-            cores=min(1.0, used_cores if is_starved else resources.cores_max),
+            cores=min(1.0, used_cores if is_starved else available_cores(before, resources)),
             has_handed_over=now_ms < self._quiet_until_ms,
         )
 

@@ -50,7 +50,7 @@ from kvservice.snapshots.taking import Snapshots
 from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
-from persistence.portable import boot_clock_ms
+from persistence.portable import boot_clock_ms, run_queue_seconds
 from persistence.wal import Wal
 from replication.busy_peers import BusyPeers
 from replication.core.membership import Configuration
@@ -350,7 +350,7 @@ class RaftGroup:
         self._loader.containment.check()
         self.repairs.repair.check()
         self._promotion.check()
-        self._fitness.check(Resources(self._ticks.late_seconds, process_time(), self._cores_max))
+        self._fitness.check(Resources(self._ticks.late_seconds, process_time(), run_queue_seconds(), self._cores_max))
         self._report = self._peers.own_report()
         self._broadcast()
 

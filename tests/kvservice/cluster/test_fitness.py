@@ -47,3 +47,18 @@ def test_round_trips_ignore_clock_offsets_and_a_single_late_message():
         here.sample(["there"])
         measured.append(here.to("there"))
     assert measured == [0, 2, 2, 2, 2, 200]
+
+
+@pytest.mark.parametrize(
+    ("peer", "is_better"),
+    [
+        (Resources(processor_seconds=0.15, run_queue_seconds=0.01), True),
+        (Resources(processor_seconds=0.002, run_queue_seconds=0.005), True),
+        (Resources(processor_seconds=0.15, run_queue_seconds=0.45), False),
+        (Resources(processor_seconds=0.15, cores_max=0.2), False),
+    ],
+    ids=["free machine", "idle", "equally busy machine", "equal limit"],
+)
+def test_a_peer_is_better_than_a_starved_leader_only_if_it_could_get_more_processor_time(peer, is_better):
+    condition = Condition(cores=available_cores(Resources(), peer))
+    assert is_far_better(condition, Condition(is_starved=True, cores=0.2)) is is_better
