@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvservice.cluster.fitness import Condition, is_far_better
+from kvservice.cluster.fitness import Condition, Resources, available_cores, is_far_better
 from kvservice.cluster.round_trips import RoundTrips
 
 HEALTHY = Condition(sync_ms=0)
