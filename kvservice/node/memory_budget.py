@@ -15,6 +15,7 @@ Leaves to the caller: keeping to the shares. docs/sizing.md lists them.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from time import monotonic
 from typing import Final
@@ -82,7 +83,9 @@ class MemoryBudget:
 
     def measure(self) -> None:
         """Update ``resident_bytes`` and ``is_short``, which takes about 15 us."""
-        self.resident_bytes = self.read_resident_bytes()
+        # Reading fails while the process has no free file descriptor, which must not fail a log entry.
+        with suppress(OSError):
+            self.resident_bytes = self.read_resident_bytes()
         self.is_short = self.resident_bytes > self.short_bytes
 
     @property

@@ -1,5 +1,7 @@
 """The shares of the memory budget, and what a node does about a snapshot when memory is short."""
 
+import errno
+
 import pytest
 
 from kvservice.node import memory_budget
@@ -87,3 +89,12 @@ def test_a_snapshot_is_given_up_near_the_limit(readings_mb):
     assert node.write_all() == [OK] * 500
     with pytest.raises(MemoryError):
         node.walk.next_slice(1)
+
+
+def test_writes_go_on_during_a_snapshot_when_no_file_descriptor_is_free_to_measure_the_memory():
+    def fail():
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    bench = Saving(resident_mb=600)
+    bench.replica.this_node.budget.read_resident_bytes = fail
+    assert bench.run(bench.client, "SET key new", "GET key") == [OK, b"new"]
