@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from redan.raft.v1 import raft_pb2
 from replication.busy_peers import BusyPeers
-from replication.core.messages import AppendEntries, Entry, EntryKind, Heartbeat, InstallSnapshot
+from replication.core.messages import AppendEntries, AppendPiece, Entry, EntryKind, Heartbeat, InstallSnapshot
 from replication.http2 import connecting
 from replication.peer_link import EXCHANGE
 from replication.peer_pems import PeerTls
@@ -132,14 +132,15 @@ async def test_messages_of_any_size_pass_a_small_window_both_ways(
 
 @pytest.mark.slow
 @PAIRS
-async def test_an_entry_of_several_windows_arrives(
+async def test_an_entry_of_several_windows_arrives_and_a_heartbeat_overtakes_it(
     tmp_path: Path, client: bool, server: bool, tls: PeerTls | None
 ) -> None:
     sent = [append(random.Random(1).randbytes(MEBIBYTE + 1) * 40), HEARTBEAT]
     async with linked(tmp_path, client, server, tls=tls) as (n1, n2):
         n1.peers.send("n2", sent)
-        await until(lambda: len(n2.listener.received) == 2)
-        assert n2.listener.received == [("n1", 1, message) for message in sent]
+        await until(lambda: ("n1", 1, sent[0]) in n2.listener.received)
+        whole = [each for each in n2.listener.received if not isinstance(each[2], AppendPiece)]
+        assert whole == [("n1", 1, message) for message in reversed(sent)]
 
 
 @PAIRS

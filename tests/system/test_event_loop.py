@@ -51,6 +51,10 @@ def guard() -> BlockBuster:
         guard.functions[f"os.{name}"] = BlockBusterFunction(
             os, name, scanned_modules=SERVING, can_block_functions=[("persistence/write_slot.py", {"write_here"})]
         )
+    # These read counters from /proc, which involves no disk.
+    guard.functions["io.BufferedReader.read"].can_block_in(
+        "persistence/portable.py", {"resident_bytes", "run_queue_seconds"}
+    )
     return guard
 
 
