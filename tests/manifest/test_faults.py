@@ -14,6 +14,7 @@ from tests.harness.cluster_processes import store
 from tests.harness.small_disk import fill, needs_mount, small_disk
 from tests.harness.waiting import until
 from tests.helm.pods import READY_SECONDS_MAX, Pod, PodSet
+from tests.system.test_full_disks import refusal
 
 SMALL = ("--set", "shutdown.waitSeconds=1,settings.wal_segment_bytes=1mb,settings.snapshot_every_bytes=0")
 
@@ -46,6 +47,9 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
         write(pods.pods, "before", b"")
         filler = fill(volume)
         wait_for(full, lambda text: "disk_full" in text, "its disk is not full")
+        # If that pod leads, writes are refused until it has handed over.
+        until(lambda: "leader" in {pod.client().info("all")["raft_role"] for pod in pods.pods[::2]}, "a hand-over")
+        until(lambda: not refusal(pods.pods[0].client()), "writes to be accepted")
         write(pods.pods[:1], "large", os.urandom(100_000))
         wait_for(full, lambda text: "log_waits_for_space" in text, "its reserve is not used up")
         write([pods.pods[0], pods.pods[2]], "meanwhile", b"")
