@@ -300,4 +300,5 @@ def test_the_source_distribution_can_compile_and_nothing_generated_is_kept(tmp_p
     assert {name for name in names if name.endswith((".c", ".so"))} == set()
     # These are the only C files that Cython does not generate.
     of_benchmarks = {f"bench/apps/{name}.c" for name in ("jobs", "distance", "slow_sync")}
-    assert tracked("*.c") == {*of_benchmarks, "tests/harness/frozen_clock.c"}
+    of_tests = {"tests/harness/frozen_clock.c", "tests/degraded/slow_disk.c", "tests/degraded/slow_link.c"}
+    assert tracked("*.c") == of_benchmarks | of_tests
