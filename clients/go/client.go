@@ -31,8 +31,8 @@ import (
 )
 
 const (
-	// messageBytesMax is the server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB.
-	messageBytesMax = 64 << 20
+	// messageBytesMax is above the largest value that a server can be set to take. The server enforces its own limit.
+	messageBytesMax = 1 << 30
 )
 
 type options struct {

@@ -9,16 +9,15 @@ import difflib
 import os
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
-from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.config import SETTINGS
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
-from kvservice.settings.values import HostPort, parse_size
+from kvservice.settings.values import HostPort
 from kvservice.settings.written_text import bare
 
 REDIS_PORT: Final = 6379
@@ -96,7 +95,6 @@ class _Translation:
                 self.problems += error.problems
         if has_users:
             self._take_users([directive for directive in self._conf.directives if directive.name == "user"])
-        self._fit_output_buffer()
 
     def notes(self, loaded: Loaded) -> Iterator[str]:
         """Yield the warnings about how the node will behave differently from Redis with this file."""
@@ -232,14 +230,6 @@ class _Translation:
                     self._unused.append(f"{_OUTPUT_LIMITS} normal (the soft limit)")
             else:
                 self._unused.append(f"{_OUTPUT_LIMITS} {clients}")
-
-    def _fit_output_buffer(self) -> None:
-        """Raise the output buffer limit to fit proto-max-bulk-len, whose usual 512mb exceeds the default limit."""
-        if longest := self.settings.get("value_bytes_max"):
-            with suppress(ValueError):  # an invalid size is reported when the setting is loaded
-                if parse_size(longest.value) > Config().output_buffer_bytes_max:
-                    buffer = longest._replace(name="output_buffer_bytes_max")
-                    self.settings.setdefault(buffer.name, buffer)
 
 
 def _refuse_misspelt(directive: Directive) -> None:

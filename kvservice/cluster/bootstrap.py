@@ -85,8 +85,6 @@ class Newcomer(NamedTuple):
     peer_address: str
     may_found: bool = True
     """False if the directory held unreadable data. The node may then only return to an existing cluster."""
-    objection: str = ""
-    """Why its settings forbid founding a cluster of several members. It may still return to an existing one."""
 
 
 class Answer(NamedTuple):
@@ -138,8 +136,6 @@ def decide(
     if settled:
         is_complete = len(received) == len(answers)
         return _follow(newcomer, first, settled, is_complete=is_complete, waited_seconds=waited_seconds)
-    if newcomer.objection and newcomer.may_found:
-        raise BootstrapRefused(newcomer.objection)
     if _with_damage(received):
         return None
     # Founders that disagree about the members would count different majorities.

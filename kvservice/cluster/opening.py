@@ -31,9 +31,7 @@ from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
-from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
-from kvservice.settings.values import format_size
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from kvservice.state_machine.machine import Machine
@@ -127,7 +125,7 @@ async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane:
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
-    newcomer = plane.newcomer()._replace(objection=_objection_to(config))
+    newcomer = plane.newcomer()
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
@@ -163,14 +161,6 @@ async def cluster_meta_of(config: Config, directory: DataDir, disk: Disk, plane:
         members=", ".join(cluster_meta.configuration.members),
     )
     return cluster_meta
-
-
-def _objection_to(config: Config) -> str:
-    """Return why the settings do not suit a cluster of several members; "" if they do."""
-    if config.value_bytes_max <= CLUSTER_VALUE_BYTES_MAX:
-        return ""
-    asked, carried = format_size(config.value_bytes_max), format_size(CLUSTER_VALUE_BYTES_MAX)
-    return f"value_bytes_max is {asked}, and a cluster of several members carries {carried} at most: lower the setting"
 
 
 async def open_group(

@@ -15,18 +15,12 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import TimestampNeeded
-from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
-
-CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
-"""Longest command in a cluster: the longest value, with room for its key and options."""
-ALONE_BYTES_MAX: Final = 960 * 1024 * 1024
-"""Longest command on a single voter. A member that joins later must receive it in one message of at most 1 GiB."""
 
 
 def _given(_context: object, args: list[Reply]) -> Reply:
@@ -54,17 +48,6 @@ def length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
 def ping_of_subscriber(args: Args) -> Reply:
     """Return the reply to PING for a RESP2 subscriber, which has the form of a message."""
     return [b"pong", args[1] if len(args) > 1 else b""]
-
-
-def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError | None:
-    """Return the error for a command that is too long to replicate, or None. ``is_alone``: this is the only voter."""
-    name = spec.name if spec.counts_as is None else spec.counts_as.name
-    size = sum(map(len, args))
-    allowed = ALONE_BYTES_MAX if is_alone else CARRIED_BYTES_MAX
-    if size <= allowed:
-        return None
-    nodes = "one node" if is_alone else "a cluster"
-    return RequestError(f"'{name}' is {size} bytes long, and {nodes} takes commands of at most {allowed} bytes")
 
 
 def missing_database(table: CommandTable, spec: CommandSpec, args: Args, databases: int) -> RequestError | None:

@@ -19,12 +19,12 @@ from kvservice.dispatch.admission import (
     missing_database,
     ping_of_subscriber,
     refusal,
-    too_long,
 )
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.entry_sizes import too_long
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
@@ -127,7 +127,7 @@ class Admitter:
         if error is None and status.is_cut_off and (session.is_connection or session.routing is not Routing.LOCAL):
             error = CutOff() if self.needs_leader(session, spec) else None
         if error is None and spec.needs_leader:
-            error = too_long(spec, args, is_alone=status.node.is_sole_voter)
+            error = too_long(spec, args, replica.config, replica.machine.level, is_alone=status.node.is_sole_voter)
         if error is None and session.is_trusted:
             error = missing_database(replica.table, spec, args, len(replica.machine.databases))
         if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:

@@ -15,7 +15,7 @@ from typing import Final
 
 LINGERING_MAX: Final = 100
 LINGER_SECONDS: Final = 30.0
-"""Enough to send a 16 MiB value at 5 Mbit/s; many clients read only after they have sent everything."""
+"""Enough to send a 64 MiB value at 20 Mbit/s; many clients read only after they have sent everything."""
 READ_BYTES: Final = 256 * 1024
 
 _lingering: Final[set[socket.socket]] = set()

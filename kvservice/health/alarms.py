@@ -28,6 +28,7 @@ DAY_SECONDS: Final = 86_400
 CERTIFICATE_SECONDS: Final = 30 * DAY_SECONDS
 BACKUP_SECONDS: Final = 26 * 3600
 """One day between daily backups, plus two hours for a backup to run."""
+SCRIPT_TOO_LARGE_SECONDS: Final = 600
 MEMORY_SHARE: Final = 0.9
 DISK_MARGIN: Final = 2
 OUTBOX_SECONDS: Final = 10
@@ -69,6 +70,9 @@ KINDS: Final = {
     "learner_waiting": Kind(30, "a-learner-has-no-vote", "A learner has caught up, but is not a voter."),
     "diverged": Kind(0, "divergence", "A member's data differs from the other members'."),
     "write_defect": Kind(0, "a-write-has-hit-a-bug", "A bug has interrupted a write within the last day."),
+    "script_too_large": Kind(
+        0, "a-script-writes-too-much", "A script was refused for the size of its writes within the last 10 minutes."
+    ),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
     "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
     "overloaded": Kind(5, "a-node-is-overloaded", "A member slows down or refuses clients to save memory."),
@@ -326,6 +330,11 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
     if defect_s and facts.now_s - defect_s < DAY_SECONDS:
         text = "It may be partly applied. The command_defect message in the log names the command. Check its keys."
         yield replace(_alarm("write_defect", "", "A write has hit a bug", text), since=defect_s)
+    refused_s = max([report.script_too_large_s for report in (facts.own, *facts.reports.values())])
+    if refused_s and facts.now_s - refused_s < SCRIPT_TOO_LARGE_SECONDS:
+        text = "It was refused and had no effect, so a queue that depends on it may be stuck. "
+        text += "The script_writes_too_much message in the leader's log names the setting to raise on every node."
+        yield _alarm("script_too_large", "", "A script writes too much", text)
     if full := facts.of_leader.progress.writes_refused_for:
         title = f"No disk space on {', '.join(full)}: writes are refused"
         yield _alarm("disk_full", "", title, f"Reads and deletes still work. {_MAKE_ROOM}", level="down")

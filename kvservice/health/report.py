@@ -73,6 +73,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     snapshot_failed: bool = False
     write_defect_s: int = 0
     """When a bug last interrupted a write, in seconds since the epoch; 0 if never."""
+    script_too_large_s: int = 0
+    """Likewise, when a script was last refused for the size of its writes."""
     is_unconfirmed: bool = False
     """Whether the node does not know yet that its shard was not replaced (shards/fencing)."""
     memory_bytes: int = 0

@@ -54,8 +54,9 @@ class MemoryBudget:
         self.update()
 
     def update(self) -> None:
-        """Compute the shares from the current settings."""
+        """Compute the shares, and the size limits that depend on the budget, from the current settings."""
         config = self._config
+        config.derive_limits(self._budget_within(self.limit_bytes))
         target_bytes = self.limit_bytes
         if config.maxmemory and not config.process_memory_max:
             target_bytes = min(target_bytes, config.maxmemory + max(config.maxmemory, HEADROOM_BYTES_MIN))

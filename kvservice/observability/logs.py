@@ -86,7 +86,11 @@ class Event(StrEnum):
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
     VALUE_LIMIT_NOT_CARRIED = (
         "value_limit_not_carried",
-        "`value_bytes_max` is above 32 MiB, but a cluster with several voters refuses larger values anyway.",
+        "`value_bytes_max` is above 32 MiB, but the cluster refuses larger values until every member is upgraded.",
+    )
+    SCRIPT_WRITES_TOO_MUCH = (
+        "script_writes_too_much",
+        "A script was refused because it wrote more than `script_write_bytes_max`. It had no effect.",
     )
     CERTIFICATE_TAKEN = (
         "certificate_taken",

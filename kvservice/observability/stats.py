@@ -147,6 +147,8 @@ class Stats:
         self.expire_cuts = 0
         """How often active expiry ran out of its time budget before all expired keys were removed."""
         self.evicted_keys = 0
+        self.script_too_large_s = 0
+        """When a script was last refused for the size of its writes, in seconds since the epoch; 0 if never."""
         self.over_limit_ms = 0
         """Total time above maxmemory, excluding the current period."""
         self.over_limit_now_ms = 0

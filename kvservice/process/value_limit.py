@@ -1,19 +1,17 @@
-"""Warns when `value_bytes_max` is larger than the values that a cluster can replicate.
+"""Warns when `value_bytes_max` is set higher than a cluster can replicate before all its members are upgraded.
 
-A new cluster refuses such a setting (cluster/opening), and so does CONFIG SET on a member. A node of an existing
-cluster only warns, because an upgrade or a new disk must not keep it from starting.
-
-Guarantees: one warning each time the condition becomes true: at startup, or when a second voter is added.
-Leaves to the caller: calling ``check`` periodically. dispatch/admission refuses commands that are too long.
+Guarantees: one warning each time the condition becomes true.
+Leaves to the caller: calling ``check`` periodically. dispatch/entry_sizes refuses commands that are too long.
 """
 
 from __future__ import annotations
 
+from kvservice.dispatch.entry_sizes import OLD_CLUSTER_VALUE_BYTES_MAX, UNTIL_UPGRADED
 from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
-from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
 from kvservice.settings.values import format_size
+from replication.feature_level import LEVEL_5
 
 log = Log("server")
 
@@ -28,11 +26,16 @@ class ValueLimit:
 
     def check(self) -> None:
         """Warn if the setting has become too large."""
-        is_too_large = self._config.value_bytes_max > CLUSTER_VALUE_BYTES_MAX and not self._replica.node.is_sole_voter
+        is_too_large = (
+            self._replica.machine.level < LEVEL_5
+            and "value_bytes_max" in self._config.model_fields_set
+            and self._config.value_bytes_max > OLD_CLUSTER_VALUE_BYTES_MAX
+            and not self._replica.node.is_sole_voter
+        )
         if is_too_large and not self._is_said:
             log.warning(
                 Event.VALUE_LIMIT_NOT_CARRIED,
                 text=f"value_bytes_max is {format_size(self._config.value_bytes_max)}, but a cluster of several voters "
-                f"refuses values of more than {format_size(CLUSTER_VALUE_BYTES_MAX)}",
+                f"refuses values of more than {format_size(OLD_CLUSTER_VALUE_BYTES_MAX)} {UNTIL_UPGRADED}",
             )
         self._is_said = is_too_large

@@ -17,12 +17,12 @@ INLINE_BYTES_MAX: Final = 64 * 1024
 MULTIBULK_LENGTH_MAX: Final = 1024 * 1024
 """The maximum number of arguments, as in Redis before 7.0. Later versions allow 2^31 - 1, in effect no limit."""
 
-CLUSTER_VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The largest value in a cluster. Sending a larger one delays heartbeats long enough to trigger an election."""
-
 UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10
 UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16_384
 """Limits for a connection that has not authenticated, the same as in Redis."""
+
+BULK_LENGTH_MAX: Final = 2**31 - 1
+"""A greater length is malformed, and not merely above the configured limit."""
 
 BULK_BYTES_FLOOR: Final = 1024
 """``bulk_bytes_max`` is never below this, so that shorter chunks need no check of their arguments."""

@@ -21,6 +21,7 @@ from typing import Final
 
 from kvservice.protocol.limits import (
     ARGUMENT_OVERHEAD_BYTES,
+    BULK_LENGTH_MAX,
     INLINE_BYTES_MAX,
     MULTIBULK_LENGTH_MAX,
     UNAUTHENTICATED_ARGUMENTS_MAX,
@@ -221,8 +222,10 @@ class StrictParser:
             got = line[:1].strip(b"\0\n").decode("latin-1") or " "
             raise ProtocolError(f"Protocol error: expected '$', got '{got}'")
         length = parse_integer(line[1:])
-        if length is None or not 0 <= length <= self._limits.bulk_bytes_max:
+        if length is None or not 0 <= length <= BULK_LENGTH_MAX:
             raise ProtocolError("Protocol error: invalid bulk length")
+        if length > (allowed := self._limits.bulk_bytes_max):
+            raise ProtocolError(f"Protocol error: invalid bulk length: value-bytes-max allows {allowed}, got {length}")
         if length > UNAUTHENTICATED_BULK_BYTES_MAX and not self._trusted:
             raise ProtocolError("Protocol error: unauthenticated bulk length")
         if self._args_bytes + length > self._limits.query_buffer_bytes_max:

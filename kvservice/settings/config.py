@@ -17,9 +17,17 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, model_validator
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, PrivateAttr, model_validator
 
 from kvservice.settings.rows import SECRET_CHARACTERS_MAX, Setting, SettingTraits, row_of
+from kvservice.settings.size_limits import (
+    COMMAND_OVERHEAD_BYTES,
+    DERIVED_SETTINGS,
+    OUTPUT_BUFFER_BYTES,
+    VALUE_BYTES,
+    derived_limits,
+    script_bytes_for,
+)
 from kvservice.settings.values import (
     ANY_HOSTS,
     ClusterMember,
@@ -140,6 +148,7 @@ class Config(BaseModel):
     """The settings of one node. Read the attributes directly, and write them only through `change`."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
+    _budget_bytes: int | None = PrivateAttr(None)
 
     name: NodeName = _node("n1", "Name of this node. It must be unique in the cluster and cannot be changed later.")
     data_dir: Directory = _node(Path("./data"), "Directory for the log and snapshots; only one process may use it.")
@@ -378,8 +387,9 @@ class Config(BaseModel):
     )  # fmt: skip
     key_bytes_max: Size = _clients(64 * KB, "Maximum size of a key.", unit="bytes", mutable=True, ge=1, le=512 * MB)
     value_bytes_max: Size = _clients(
-        16 * MB, "Maximum size of a command argument and of a value that a command creates. A cluster supports at "
-        "most 32mb. If this is not set and maxmemory is, a string such as a bitmap can grow to 512mb.",
+        VALUE_BYTES, "Maximum size of a command argument and of a value that a command creates. If this is not set, "
+        "it shrinks to fit a small memory budget or small client buffers, and with maxmemory a string such as a bitmap "
+        "can grow to 512mb.",
         unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
@@ -389,9 +399,9 @@ class Config(BaseModel):
         unit="bytes", mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
     )  # fmt: skip
     output_buffer_bytes_max: Size = _clients(
-        256 * MB, "Maximum bytes of unread replies for one connection. Above it, the connection is closed once it "
-        "stops reading, or its gRPC calls are refused. Also limits the size of a reply over HTTP or through a "
-        "follower.", unit="bytes", mutable=True, ge=MB, le=16 * GB,
+        OUTPUT_BUFFER_BYTES, "Maximum bytes of unread replies for one connection. Above it, the connection is closed "
+        "once it stops reading, or its gRPC calls are refused. Also limits the size of a reply over HTTP or through a "
+        "follower. If this is not set, it grows to fit value_bytes_max.", unit="bytes", mutable=True, ge=MB, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_bytes_max: Size = _clients(
         32 * MB, "Hard limit on one subscriber's unread messages; above it, the connection is closed. 0 = no limit.",
@@ -442,9 +452,15 @@ class Config(BaseModel):
     script_memory_max: Size = _clients(
         256 * MB, "Maximum memory for a script's Lua values.", unit="bytes", ge=16 * MB, le=16 * GB
     )
+    script_write_bytes_max: Size = _clients(
+        script_bytes_for(VALUE_BYTES), "Maximum size of the write commands of one script, as the log stores them. A "
+        "script that writes more fails and has no effect. If this is not set, it shrinks to fit a small memory budget "
+        "and grows to fit value_bytes_max.", unit="bytes", ge=1, le=script_bytes_for(512 * MB),
+    )  # fmt: skip
     grpc_max_message_bytes: Size = _clients(
-        64 * MB, "Maximum size of a gRPC message, sent or received.", unit="bytes", ge=64 * KB, le=2**31 - 1
-    )
+        VALUE_BYTES + COMMAND_OVERHEAD_BYTES, "Maximum size of a gRPC message, sent or received. If this is not set, "
+        "it is 1mb more than value_bytes_max, and at least 64mb.", unit="bytes", ge=64 * KB, le=2**31 - 1,
+    )  # fmt: skip
     grpc_reflection: Switch = _clients(
         True, "Whether to enable gRPC server reflection, which lists services and types."
     )
@@ -473,6 +489,7 @@ class Config(BaseModel):
     @model_validator(mode="after")
     def _check_settings_together(self) -> Self:
         """Reject settings that are valid on their own but conflict with each other."""
+        self.derive_limits(None)
         self._check_cluster()
         self._check_client_tls()
         self._check_rotation()
@@ -550,9 +567,18 @@ class Config(BaseModel):
         Other modules keep this object rather than copies of its values, so they see a change on their next read.
         """
         assert changes.keys() <= MUTABLE_FIELDS, f"not mutable: {changes.keys() - MUTABLE_FIELDS}"
-        changed = Config.model_validate({**self.__dict__, **changes})
+        derived = DERIVED_SETTINGS - self.model_fields_set
+        kept = {field: value for field, value in self.__dict__.items() if field not in derived}
+        changed = Config.model_validate({**kept, **changes})
         self.__dict__.update(changed.__dict__)
         self.model_fields_set.update(changes)
+        self.derive_limits(self._budget_bytes)
+
+    def derive_limits(self, budget_bytes: int | None) -> None:
+        """Fit the size limits that were not set to the others, and to the node's memory budget once that is known."""
+        self._budget_bytes = budget_bytes
+        given = (DERIVED_SETTINGS & self.model_fields_set) | {"query_buffer_bytes_max"}
+        self.__dict__.update(derived_limits({field: getattr(self, field) for field in given}, budget_bytes))
 
     @property
     def peer_domain(self) -> str:

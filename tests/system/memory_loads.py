@@ -16,7 +16,7 @@ from tests.harness.resp2 import encode_command
 
 KEYS = 48_000
 VALUE_BYTES = 10_000
-LARGE_BYTES = 16 * MB
+LARGE_BYTES = 24 * MB
 SERVICE = "/redan.kv.v1.KVService/"
 SET_SCRIPT = b"return redis.call('set', KEYS[1], ARGV[1])"
 GREEDY_SCRIPT = b"local t = {} for i = 1, 50 do t[i] = string.rep(ARGV[1], 100) .. i end return t"

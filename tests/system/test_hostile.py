@@ -38,7 +38,7 @@ VALUE_BYTES_MAX = 16 * MIB
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    with NodeProcess(tmp_path_factory.mktemp("hostile"), "--fsync", "os") as process:
+    with NodeProcess(tmp_path_factory.mktemp("hostile"), "--fsync", "os", "--value-bytes-max", "16mb") as process:
         yield process
 
 
@@ -69,7 +69,10 @@ def connected_clients(node: NodeProcess) -> int:
         (b"*1000000000\r\n", b"invalid multibulk length"),
         (b"*abc\r\n", b"invalid multibulk length"),
         (b"*1\r\n$2147483648\r\n", b"invalid bulk length"),
-        (b"*1\r\n$%d\r\n" % (VALUE_BYTES_MAX + 1), b"invalid bulk length"),
+        (
+            b"*1\r\n$%d\r\n" % (VALUE_BYTES_MAX + 1),
+            b"invalid bulk length: value-bytes-max allows 16777216, got 16777217",
+        ),
         (b"*1\r\n$-1\r\n", b"invalid bulk length"),
         (b"*2\r\n*1\r\n$4\r\nPING\r\n", b"expected '$', got '*'"),
         (b"*2\r\n$3\r\nGET\r\n:12\r\n", b"expected '$', got ':'"),

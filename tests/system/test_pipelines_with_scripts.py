@@ -16,7 +16,7 @@ from tests.harness.resp2 import bulk_of, parts_of
 
 SCRIPT = "EVAL 'return 1' 0"
 OK = b"+OK\r\n"
-OPTIONS = ("--fsync", "os", "--election-timeout-ms", "2000")
+OPTIONS = ("--fsync", "os", "--election-timeout-ms", "2000", "--script-write-bytes-max", "16mb")
 """On a busy machine, heartbeats wait behind an entry of 16 MiB for longer than the default timeout."""
 
 
@@ -156,7 +156,7 @@ def test_only_the_script_that_writes_too_much_is_refused(node: ClusterNode) -> N
     whole = ["MULTI", writing("k", 9), writing("k", 9), "EXEC"]
     replies = send(node, "INCR runs", writing("k", 17), "INCR runs", *whole, "INCR runs", "EXISTS k")
     refusal = replies[1]
-    assert refusal.startswith(b"-ERR the script writes more than 16 MiB")
+    assert refusal.startswith(b"-ERR the script writes more than 16777216 bytes")
     assert replies == [*integers(1), refusal, *integers(2), OK, *[b"+QUEUED\r\n"] * 2, refusal, *integers(3, 0)]
 
 

@@ -14,8 +14,8 @@ import { ClusterService, KVService } from './protos.js';
 import { Routes } from './routes.js';
 import type { Transport } from './tls.js';
 
-/** The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB. */
-const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
+/** Above the largest value that a server can be set to take. The server enforces its own limit. */
+const MESSAGE_BYTES_MAX = 1024 * 1024 * 1024;
 /** Proxy environment variables are ignored; a restarted node is reached within a second. */
 const CHANNEL_OPTIONS = {
   'grpc.enable_http_proxy': 0,

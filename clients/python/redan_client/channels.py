@@ -16,8 +16,8 @@ import grpc
 from redan_client.tls import Tls
 
 Channel_co = TypeVar("Channel_co", covariant=True)
-MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB."""
+MESSAGE_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""Above the largest value that a server can be set to take. The server enforces its own limit."""
 CONNECT_MS: Final = 500
 TLS_CONNECT_MS: Final = 2000
 """TLS adds up to two round trips, and a signature on each side."""

@@ -31,8 +31,8 @@ use crate::{
     transport::Transport,
 };
 
-/// The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Above the largest value that a server can be set to take. The server enforces its own limit.
+const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// Reads and writes keys of a cluster.
 ///

@@ -220,6 +220,14 @@ groups:
           summary: A bug has interrupted a write of Redan in {{ $labels.namespace }}
           description: The write may be partly applied. The command_defect message in the log of {{ $labels.job }} names it.
           runbook: "#a-write-has-hit-a-bug"
+      - alert: RedanScriptTooLarge
+        expr: max by (namespace, job, shard) (redan_alarms{alarm="script_too_large"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} refuses a script that writes too much
+          description: The script had no effect, so a queue in {{ $labels.job }} that depends on it may be stuck.
+          runbook: "#a-script-writes-too-much"
       - alert: RedanProcessMemory
         expr: max by (namespace, job, shard) (redan_alarms{alarm="oversized_process"}) > 0
         for: 1m

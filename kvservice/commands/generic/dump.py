@@ -15,9 +15,10 @@ Reference: redis/src/cluster.c, createDumpPayload; CRC-64/Redis.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final, cast
+from functools import partial
+from typing import Final, TypeGuard, cast
 
 import anycrc  # type: ignore[import-untyped]
 
@@ -35,7 +36,6 @@ from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
-from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
@@ -47,6 +47,8 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Collection
 from replication.feature_level import LEVEL_3, LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 
+WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
+"""A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
 FOOTER_BYTES: Final = 10
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
 BAD_FORMAT: Final = "Bad data format"
@@ -66,11 +68,12 @@ def dumped(value: Value, limits: EncodingLimits) -> bytes:
 def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
     """Build the payload of a value in steps."""
     payload = Payload()
-    # A string that one command could have set is compressed as a whole, which gives the same bytes as in Redis.
-    if isinstance(value, PagedString) and len(value) > CLUSTER_VALUE_BYTES_MAX:
+    if _is_in_pieces(value):
         payload.add(bytes((STRING,)))
-        pieces = encoded_in_pieces(value.pieces, len(value))
+        read = value.pieces if isinstance(value, PagedString) else partial(_pieces_of, value)
+        pieces = encoded_in_pieces(read, len(value))
     elif type(value) in STRING_TYPES:
+        # Compressing it as a whole gives the same bytes as in Redis.
         return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
     else:
         pieces = body_pieces(cast("Collection", value), limits)
@@ -78,6 +81,14 @@ def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
         payload.add(piece)
         yield
     return payload.close()
+
+
+def _is_in_pieces(value: Value) -> TypeGuard[PagedString | bytes]:
+    return isinstance(value, (PagedString, bytes)) and len(value) > WHOLE_STRING_BYTES_MAX
+
+
+def _pieces_of(text: bytes) -> Iterator[bytes]:
+    return (text[at : at + PIECE_BYTES] for at in range(0, len(text), PIECE_BYTES))
 
 
 def payload_of(body: bytes) -> bytes:
@@ -131,7 +142,7 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
         rdb_type = own_type(byte_at(body, 0), version)
         if rdb_type == STRING:
             text = string_at(body, 1)[0]
-            if level < LEVEL_4 or len(text) <= CLUSTER_VALUE_BYTES_MAX:
+            if level < LEVEL_4 or len(text) <= WHOLE_STRING_BYTES_MAX:
                 return compact(text)
             return PagedString(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
         if rdb_type in LACKING_TYPES and _is_newer(version):
@@ -163,7 +174,7 @@ def _length_unpacked(args: Args) -> int:
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
     """Start DUMP as a read in steps if the value is large."""
     value = ctx.db.get(args[1])
-    if value is None or not is_long(value):
+    if value is None or not (is_long(value) or _is_in_pieces(value)):
         return None
     ctx.hits += 1
     limits = ctx.thresholds
@@ -181,7 +192,7 @@ def dump(ctx: Context, args: Args) -> Reply:
     if value is None:
         ctx.missed(args[1])
         return None
-    if isinstance(value, PagedString):
+    if isinstance(value, PagedString) or _is_in_pieces(value):
         expect_bytes(ctx, len(value))
     elif is_long(value):
         ctx.expect(len(cast("Collection", value)))

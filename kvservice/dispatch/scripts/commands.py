@@ -16,7 +16,8 @@ from typing import Final, Protocol
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
-from kvservice.dispatch.admission import CARRIED_BYTES_MAX, too_long, too_new
+from kvservice.dispatch.admission import too_new
+from kvservice.dispatch.entry_sizes import UNTIL_UPGRADED, script_write_bytes_max
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
@@ -28,6 +29,7 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, unknown_command
 from kvservice.protocol.unsupported_types import unsupported_type
 from kvservice.settings.config import Config
+from kvservice.settings.size_limits import SMALL_VALUE_BYTES
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from persistence.compiled import load
@@ -46,8 +48,6 @@ NO_KEYS_DECLARED: Final = "Script attempted to access a key without declaring an
 
 MAY: Final = b"REDAN.MAY"
 """The engine passes ``redis.acl_check_cmd`` as this command."""
-WRITTEN_BYTES_MAX: Final = 16 * 1024 * 1024
-"""What the scripts of an entry may write together, and one alone: a peer has to receive an entry whole."""
 
 
 class TooMuchWritten(RequestError):  # noqa: N818 - named like the other errors
@@ -55,7 +55,7 @@ class TooMuchWritten(RequestError):  # noqa: N818 - named like the other errors
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "SCRIPT_WRITES_TOO_MUCH"
-    default_text = f"the script writes more than {WRITTEN_BYTES_MAX >> 20} MiB, the limit; none of it was applied"
+    default_text = "the script writes more than script-write-bytes-max allows; none of it was applied"
 
 
 class NoRoom(Exception):  # noqa: N818 - not an error yet
@@ -140,8 +140,8 @@ class ScriptCommands:
 
     def begin_batch(self, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
         """Reset the bounds. ``admitted_bytes``: the size of a write at the start that was admitted by itself."""
-        self._written_bytes_max = WRITTEN_BYTES_MAX + admitted_bytes
-        self._short_bytes = min(self._host.config.key_bytes_max, CARRIED_BYTES_MAX)
+        self._written_bytes_max = script_write_bytes_max(self._host.config, self._draft.level) + admitted_bytes
+        self._short_bytes = min(self._host.config.key_bytes_max, SMALL_VALUE_BYTES)
         self.is_short_of_memory = is_short_of_memory
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
@@ -247,8 +247,11 @@ class ScriptCommands:
             if sum(map(len, args)) > self._short_bytes:
                 if (longest := max(map(len, spec.keys_of(args)), default=0)) > config.key_bytes_max:
                     return RequestError(f"key is {longest} bytes long, allowed are 0..{config.key_bytes_max}")
-                if spec.needs_leader and (error := too_long(spec, args, is_alone=False)) is not None:
-                    return error
+                # Scripts of version 0.2.0 could store values above a low limit.
+                allowed = max(config.value_bytes_max, SMALL_VALUE_BYTES)
+                if spec.is_write and (longest := max(map(len, args))) > allowed:
+                    text = f"the script writes a value of {longest} bytes, and the limit is {allowed} (value-bytes-max)"
+                    raise NoRoom(TooMuchWritten(f"{text}; none of it was applied"))
             if spec.check_growth is not None:
                 spec.check_growth(args, lambda key: len(raw_of(db.get(key))), self._host.string_bytes_max)
         except RequestError as refused:
@@ -278,7 +281,7 @@ class ScriptCommands:
                 self._count_growth(spec, args)
             reply = draft.write(spec, args, size_bytes)
             if draft.size_bytes > self._written_bytes_max:
-                raise NoRoom(TooMuchWritten())
+                raise NoRoom(self._too_much_written())
         elif usage.is_plain or (spec.is_data and spec.name != "select"):
             reply = draft.read(spec, args)
         else:
@@ -297,7 +300,13 @@ class ScriptCommands:
     def check_written(self) -> None:
         """Raise NoRoom if the draft has become too large."""
         if self._draft.size_bytes > self._written_bytes_max:
-            raise NoRoom(TooMuchWritten())
+            raise NoRoom(self._too_much_written())
+
+    def _too_much_written(self) -> TooMuchWritten:
+        config = self._host.config
+        allowed = script_write_bytes_max(config, self._draft.level)
+        cause = "(script-write-bytes-max)" if allowed == config.script_write_bytes_max else UNTIL_UPGRADED
+        return TooMuchWritten(f"the script writes more than {allowed} bytes, the limit {cause}; none of it was applied")
 
     def _run_on_node(self, spec: CommandSpec, args: Args) -> Reply:
         context = self._draft.context

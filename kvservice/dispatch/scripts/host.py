@@ -106,6 +106,11 @@ class ScriptHost:
         if work.needs_room and is_short_of_memory:
             raise OutOfMemory(self.disk_refusal.text if self.disk_refusal else NO_ROOM)
 
+    def report_too_much_written(self, refusal: RedanError) -> None:
+        """Log a script that was refused for the size of its writes, and raise the alarm for it."""
+        self._replica.stats.script_too_large_s = self._replica.timers.wall_clock_ms() // 1000
+        log.warning(Event.SCRIPT_WRITES_TOO_MUCH, error=refusal.text)
+
     @property
     def string_bytes_max(self) -> int:
         """The length to which a command may grow a string."""

@@ -24,7 +24,7 @@ from kvservice.commands.scripting.scripts import FailedAfterWrites, Job, Work
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
-from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
+from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands, TooMuchWritten
 from kvservice.errors import OutOfMemory, RedanError, RequestError, forget_frames
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
@@ -63,6 +63,9 @@ class ScriptsHost(Host, Protocol):
 
     def check_flags(self, work: Work, *, is_short_of_memory: bool) -> None:
         """Raise RedanError if the flags of a script or function do not let it run here and now."""
+
+    def report_too_much_written(self, refusal: RedanError) -> None:
+        """Warn the operator of a refused script, because some programs retry it for ever without a message."""
 
 
 class ScriptRuns:
@@ -127,6 +130,8 @@ class ScriptRuns:
             self._draft.defer([UNWATCH, args[1]])
         if isinstance(error, NoRoom):
             self._stats.rejected(spec, error.refusal)
+            if isinstance(error.refusal, TooMuchWritten):
+                self._host.report_too_much_written(error.refusal)
             return ErrorReply(error.refusal)
         self._machine.on_defect(spec, error)
         return ErrorReply(InternalError.not_applied(spec, error))

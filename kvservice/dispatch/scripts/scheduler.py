@@ -7,7 +7,7 @@ nothing and nothing has just expired, after a ReadIndex round.
 
 A batch that takes long runs in slices. Between them the draft is closed, so reads of other clients go on and see
 committed data. After ``busy_ms``, unless that is 0, the node refuses commands as busy. After ``limit_ms`` the script is
-killed.
+killed. Neither counts the time for which the whole process was stopped, as by SIGSTOP or a paused virtual machine.
 
 Guarantees: the calls of a session run and are answered in order. A call that ``drop`` returns has changed nothing.
 Leaves to the caller: proposing nothing while ``take_turn`` says so, and reporting ended batches (dispatch/router).
@@ -39,6 +39,8 @@ POLL_SECONDS: Final = 0.001
 """How often to check whether the log is applied, because nobody reports entries such as a membership change."""
 SLICE_NS_PER_KEY: Final = 10_000
 """Closing and opening the draft takes up to 5 us for each changed key. Slices grow so that this stays a small part."""
+OVERRUN_SECONDS_MAX: Final = 0.25
+"""If a slice ends later than planned by more than this, the rest is a stall of the process and not the script's."""
 LOAD_MS_MAX: Final = 500
 """How long the top level of a library may run in FUNCTION LOAD, as in Redis."""
 LOAD_TIMEOUT: Final = "Error registering functions: ERR FUNCTION LOAD timeout"
@@ -109,8 +111,12 @@ class ScriptScheduler:
         self._last_index = 0
         """Of the log, when the running batch began."""
         self._until_ns = 0
+        self._paused_s = 0.0
+        """When the last slice ended."""
+        self._batch_seconds = 0.0
+        """How long the running batch has taken, up to the end of that slice."""
         self._script_began = 0, 0.0
-        """``started_count`` of the script that ran at the last pause, and when it first paused."""
+        """``started_count`` of the script that ran at the last pause, and ``_batch_seconds`` at its first pause."""
         self._is_polling = False
 
     def attach(self, host: SchedulerHost) -> None:
@@ -133,7 +139,7 @@ class ScriptScheduler:
         """The command whose Lua code is running, and for how many ms."""
         if self._runs.running is None:
             return None
-        return self._runs.running, int((self._timers.now() - self._script_began[1]) * 1000)
+        return self._runs.running, int((self._batch_seconds - self._script_began[1]) * 1000)
 
     @property
     def reads(self) -> BatchReads:
@@ -215,9 +221,9 @@ class ScriptScheduler:
         has_transaction = any(spec.inside is not None for call in batch.calls for spec in set(call.specs))
         self._draft.begin(batch.stamp_ms, follows_watches=has_transaction)
         work = partial(self._runs.run, batch.calls, batch.done, is_short_of_memory=is_short)
-        began_s = self._timers.now()
+        self._paused_s, self._batch_seconds = self._timers.now(), 0.0
         if self._run_slice(batch, partial(self._slices.begin, work), FIRST_SLICE_NS):
-            self._runner.scheduler.add(self, self._later_slices(batch, began_s), self.pause_seconds)
+            self._runner.scheduler.add(self, self._later_slices(batch), self.pause_seconds)
 
     def _run_slice(self, batch: Batch, go_on: Callable[[], bool], length_ns: int) -> bool:
         """Run a slice, and send the batch off if it is the last; return whether the batch has paused."""
@@ -229,9 +235,13 @@ class ScriptScheduler:
         self._runs.commands.update_statistics()
         if not is_paused:
             self._finish(batch)
-        elif self._script_began[0] != self._runs.started_count:
-            self._script_began = self._runs.started_count, self._timers.now()
-        return is_paused
+            return False
+        now_s = self._timers.now()
+        self._batch_seconds += min(now_s - self._paused_s, self.pause_seconds + length_ns / 1e9 + OVERRUN_SECONDS_MAX)
+        self._paused_s = now_s
+        if self._script_began[0] != self._runs.started_count:
+            self._script_began = self._runs.started_count, self._batch_seconds
+        return True
 
     def _should_pause(self) -> bool:
         if not self.is_slice_over():
@@ -243,18 +253,17 @@ class ScriptScheduler:
     def _is_time_up(self) -> bool:
         return perf_counter_ns() >= self._until_ns
 
-    def _later_slices(self, batch: Batch, began_s: float) -> Task:
+    def _later_slices(self, batch: Batch) -> Task:
         while self._may_go_on(batch):
             length_ns = self._runner.scheduler.budget_ns + SLICE_NS_PER_KEY * self._draft.journal.key_count
             if not self._run_slice(batch, self._slices.resume, length_ns):
                 return
-            now_s = self._timers.now()
-            script_ms = (now_s - self._script_began[1]) * 1000
+            script_ms = (self._batch_seconds - self._script_began[1]) * 1000
             if self._runs.is_loading and script_ms >= LOAD_MS_MAX:
                 self._host.engine.kill(ScriptStopped(LOAD_TIMEOUT))
             elif script_ms >= self.limit_ms:
                 self._host.engine.kill(ScriptStopped(f"the script ran longer than {self.limit_ms} ms"))
-            elif 0 < self.busy_ms <= (now_s - began_s) * 1000:
+            elif 0 < self.busy_ms <= self._batch_seconds * 1000:
                 self._host.set_busy(True)
             yield self.pause_seconds
 

@@ -25,7 +25,7 @@ from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards
 from kvservice.http.api.call import Call
-from kvservice.http.api.decoding import BODY_BYTES_MAX, body_of, query_of, received, request_id_of
+from kvservice.http.api.decoding import body_bytes_max, body_of, query_of, received, request_id_of
 from kvservice.http.api.errors import HttpError, failure_of, headers_of, status_of
 from kvservice.http.api.pages import page_for
 from kvservice.http.api.routes import ROUTES, Route
@@ -85,11 +85,11 @@ class WebApplication:
         user = None if route.is_open else await guards.user_of(request, self._connections.replica)
         request_id = request_id_of(request)
         query = query_of(request, route.types.get("query", Strict))
-        body_bytes_max = BODY_BYTES_MAX if route.has_body else UNUSED_BODY_BYTES_MAX
+        bytes_max = body_bytes_max(self._connections.config) if route.has_body else UNUSED_BODY_BYTES_MAX
         # The session comes first, because the user may change while the body arrives.
         session = self._open_session(request, user)
         try:
-            async with received(request, self._gate, body_bytes_max) as body:
+            async with received(request, self._gate, bytes_max) as body:
                 if session.is_closed:
                     raise SessionEnded
                 session.end_in(ANSWER_SECONDS)

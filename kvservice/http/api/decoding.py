@@ -1,6 +1,6 @@
 """Decodes the query, body and Idempotency-Key of a request into the types that its route declares.
 
-Guarantees: an invalid request is rejected with the name of the field. A body is never read beyond BODY_BYTES_MAX.
+Guarantees: an invalid request is rejected with the name of the field. A body is never read beyond its limit.
 """
 
 from __future__ import annotations
@@ -17,18 +17,23 @@ import msgspec
 from msgspec.inspect import IntType, ListType, Metadata, StructType, Type, UnionType, type_info
 from starlette.requests import Request
 
-from kvservice.dispatch.admission import CARRIED_BYTES_MAX
+from kvservice.dispatch.entry_sizes import CARRIED_BYTES_MAX
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.status import InvalidField
 from kvservice.http.api.errors import HttpError
 from kvservice.http.api.values import Binary, Strict
+from kvservice.settings.config import Config
+from kvservice.settings.size_limits import COMMAND_OVERHEAD_BYTES
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 
-BODY_BYTES_MAX: Final = CARRIED_BYTES_MAX
-"""The size limit of a command in a cluster. At the default settings, the largest value is 22 MB in base64."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
 _ERROR_PATH: Final = re.compile(r" - at `\$([^`]+)`$")
+
+
+def body_bytes_max(config: Config) -> int:
+    """Return the size limit of a body, which has room for the largest value in base64."""
+    return max(CARRIED_BYTES_MAX, config.value_bytes_max * 4 // 3 + COMMAND_OVERHEAD_BYTES)
 
 
 def query_of(request: Request, shape: type[Strict]) -> Strict:
@@ -73,7 +78,8 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
 
 def _check_length(size_bytes: int, bytes_max: int) -> None:
     if size_bytes > bytes_max:
-        raise HttpError(413, "TOO_LARGE", f"The body of this request may have at most {bytes_max} bytes.")
+        setting = " (value-bytes-max)" if bytes_max >= CARRIED_BYTES_MAX else ""
+        raise HttpError(413, "TOO_LARGE", f"The body of this request may have at most {bytes_max} bytes{setting}.")
 
 
 def body_of(body: bytearray, shape: type[Strict]) -> Strict:

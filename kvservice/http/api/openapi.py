@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from kvservice.http.api.commands import ARGUMENTS_MAX
-from kvservice.http.api.decoding import BODY_BYTES_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
+from kvservice.http.api.decoding import IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
 from kvservice.http.api.errors import Failure
 from kvservice.http.api.routes import ROUTES, Route
 
@@ -26,7 +26,7 @@ ERRORS: Final = {
     403: "NOPERM: the user lacks permission. DENIED: remote clients need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
     409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP, NOT_CONFIRMED.",
-    413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments.",
+    413: f"TOO_LARGE: the body is too long for value_bytes_max, or has more than {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
     421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",
     503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. You can retry.",

@@ -28,7 +28,6 @@ from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUN
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.glob import matcher
-from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
@@ -142,8 +141,6 @@ class _Wanted:
             change_redis_settings(tried, settings, OLD_LEADERS if has_others and not is_shared else NO_NAMES)
         except ConfigSetError as refused:
             raise RequestError(str(refused)) from refused
-        if has_others and tried.value_bytes_max > max(node.config.value_bytes_max, CLUSTER_VALUE_BYTES_MAX):
-            raise _refusal("proto-max-bulk-len", f"a cluster allows at most {CLUSTER_VALUE_BYTES_MAX} bytes")
         if is_shared:
             for name, _value in settings:
                 if name in self.of_cluster:

@@ -10,7 +10,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Pending
 from kvservice.protocol.table import CommandSpec, flags
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 
 
@@ -204,19 +204,21 @@ def test_nothing_of_a_transaction_runs_while_a_member_could_not_read_it(
 
 
 def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission", "connections"):
+    for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     bench = Bench(key_bytes_max=900)
     peer = bench.peer()
     long, many = "SET k " + "v" * 1000, "DEL" + " key" * 400
     assert texts(bench.run(peer, long)) == ["OK"], "one node alone takes it"
-    bench.node.is_sole_voter = False
+    bench.node.is_sole_voter, bench.machine.reported_level = False, LEVEL_4
     proposed = bench.payloads()
     for line, size in ((long, 1004), (many, 1203), ("MGET" + " key" * 400, 1204)):
         name = line.split()[0].lower()
         answer = f"ERR '{name}' is {size} bytes long, and a cluster takes commands of at most 1000 bytes"
-        assert texts(bench.run(peer, line)) == [answer]
+        assert texts(bench.run(peer, line)) == [f"{answer} until every member is upgraded"]
     assert bench.payloads() == proposed
+    bench.machine.reported_level = NEWEST_LEVEL
+    assert texts(bench.run(peer, long)) == ["OK"]
 
 
 def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:

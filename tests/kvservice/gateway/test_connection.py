@@ -95,7 +95,7 @@ def test_a_value_that_is_too_long_is_logged_with_its_client(
     monkeypatch.setattr(Log, "warning", note)
     connection, wire = connected(Bench(), loop)
     connection.data_received(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$17000000\r\n")
-    text = "Protocol error: invalid bulk length"
+    text = "Protocol error: invalid bulk length: value-bytes-max allows 16777216, got 17000000"
     assert wire.sent == f"-ERR {text}\r\n".encode()
     assert logged == [(Event.PROTOCOL_BROKEN, {"address": connection.address, "error": text})]
 

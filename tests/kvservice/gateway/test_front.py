@@ -186,7 +186,7 @@ async def test_a_client_that_is_still_sending_reads_why_it_is_refused(node: Loca
     for _ in range(300):
         writer.write(bytes(100_000))
         await writer.drain()
-    assert await reader.read() == b"-ERR Protocol error: invalid bulk length\r\n"
+    assert (await reader.read()).startswith(b"-ERR Protocol error: invalid bulk length: value-bytes-max allows ")
     writer.close()
     await writer.wait_closed()
 

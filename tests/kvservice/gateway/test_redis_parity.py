@@ -69,7 +69,8 @@ def check(server: Oracle, stream: bytes, *, authenticated: bool = True) -> None:
     parsed = Parser(Limits(BULK_BYTES_MAX)).feed(stream, authenticated)
     expected = asked(server, encode_commands(parsed.commands))
     if parsed.error:
-        expected += b"-ERR " + parsed.error.encode("latin-1") + b"\r\n"
+        # Redis does not name the setting.
+        expected += b"-ERR " + parsed.error.partition(": value-bytes-max")[0].encode("latin-1") + b"\r\n"
     assert asked(server, stream) == expected
 
 

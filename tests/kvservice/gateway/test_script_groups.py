@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from kvservice.dispatch.scripts import commands
 from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
@@ -27,12 +26,11 @@ SCRIPTS = [
 
 
 @pytest.fixture
-def new_node(make_node, monkeypatch):  # noqa: F811
+def new_node(make_node):  # noqa: F811
     """Return nodes on which FILL fits into an entry once."""
-    monkeypatch.setattr(commands, "WRITTEN_BYTES_MAX", 10_000)
 
     def new(has_front=True, **settings):
-        node = make_node(has_front=has_front, **settings)
+        node = make_node(has_front=has_front, script_write_bytes_max=10_000, **settings)
         node.connect().send([[b"FUNCTION", b"LOAD", LIBRARY], [b"SCRIPT", b"LOAD", COUNT]])
         node.ask(node.connect(), "ACL SETUSER ann on nopass ~k* +@all")
         return node
@@ -113,8 +111,9 @@ def test_a_client_behind_a_runaway_script_gets_busy_and_kill_undoes_only_that_sc
     finish(node)
     late.send([script(COUNT)])
     runaway.send([script(COUNT)])
-    node.bench.now_s += 2
-    finish(node)
+    for _ in range(8):
+        node.bench.now_s += 0.25
+        finish(node)
     assert late.taken().startswith(b"-BUSY")
     assert node.ask(late, "SCRIPT KILL") == b"+OK\r\n"
     finish(node, 20)

@@ -168,6 +168,8 @@ ALARMS = [
     ({"n2": Report(oversized_bytes=1 << 30)}, ["n2 uses far more memory than its data needs"]),
     ({"n2": Report(write_defect_s=NOW)}, ["A write has hit a bug"]),
     ({"n2": Report(write_defect_s=int(NOW - DAY_SECONDS))}, []),
+    ({"n2": Report(script_too_large_s=NOW)}, ["A script writes too much"]),
+    ({"n2": Report(script_too_large_s=NOW - 600)}, []),
     ({"n2": ending("clients", 30.5)}, []),
     ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients expires in 29 days"]),
     ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has expired"]),

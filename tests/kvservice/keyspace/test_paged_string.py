@@ -176,7 +176,7 @@ def test_bits_at_the_borders_of_pages_are_the_same():
 
 @pytest.mark.parametrize("text", [TEXT, bytes(LENGTH), bytes(PIECE_BYTES) + TEXT], ids=["random", "zeros", "both"])
 def test_a_dump_in_pieces_is_restored(text, monkeypatch):
-    monkeypatch.setattr(dump, "CLUSTER_VALUE_BYTES_MAX", PAGED_FROM)
+    monkeypatch.setattr(dump, "WHOLE_STRING_BYTES_MAX", PAGED_FROM)
     node = Hearing("")
     node.run([b"SETRANGE", b"k", b"0", text])
     node.run([b"RESTORE", b"again", b"0", node.run([b"DUMP", b"k"])])

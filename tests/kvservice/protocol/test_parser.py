@@ -175,7 +175,8 @@ def test_a_chunk_longer_than_an_argument_may_be_is_still_checked() -> None:
     long = encode_command([b"SET", b"k", b"v" * 1025])
     fine = encode_command([b"SET", b"k", b"v" * 1024])
     assert parsed([fine * 5]) == ([[b"SET", b"k", b"v" * 1024]] * 5, None)
-    assert parsed([fine + long]) == ([[b"SET", b"k", b"v" * 1024]], "Protocol error: invalid bulk length")
+    error = "Protocol error: invalid bulk length: value-bytes-max allows 1024, got 1025"
+    assert parsed([fine + long]) == ([[b"SET", b"k", b"v" * 1024]], error)
 
 
 def test_a_stranger_is_read_by_the_walker_only() -> None:

@@ -59,7 +59,7 @@ def test_a_fragment_reads_the_same_cut_at_every_offset(fragment: bytes) -> None:
         (b"*03\r\n", "Protocol error: invalid multibulk length"),
         (b"*abc\r\n", "Protocol error: invalid multibulk length"),
         (b"*1" + b"1" * INLINE_BYTES_MAX, "Protocol error: too big mbulk count string"),
-        (b"*1\r\n$1025\r\n", "Protocol error: invalid bulk length"),
+        (b"*1\r\n$1025\r\n", "Protocol error: invalid bulk length: value-bytes-max allows 1024, got 1025"),
         (b"*1\r\n$-1\r\n", "Protocol error: invalid bulk length"),
         (b"*1\r\n$2147483648\r\n", "Protocol error: invalid bulk length"),
         (b"*1\r\n$1" + b"1" * INLINE_BYTES_MAX, "Protocol error: too big bulk count string"),

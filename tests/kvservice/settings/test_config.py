@@ -293,7 +293,7 @@ def test_a_list_of_addresses_to_join_counts_each_once() -> None:
 
 
 def test_settings_that_cannot_hold_together_are_refused() -> None:
-    assert "the longest value would not fit" in refused({"value_bytes_max": "512mb"})[0]
+    assert "the longest value would not fit" in refused({"value_bytes_max": "2mb", "output_buffer_bytes_max": "1mb"})[0]
     assert "bounds every argument" in refused({"value_bytes_max": "1kb"})[0]
 
 
@@ -324,8 +324,8 @@ def test_a_change_reaches_all_fields_or_none() -> None:
     config.change({"maxmemory": "1gb", "timeout": 5})
     assert (config.maxmemory, config.timeout) == (1 << 30, 5)
     with pytest.raises(ValidationError):
-        config.change({"timeout": 9, "value_bytes_max": 512 << 20})
-    assert (config.timeout, config.value_bytes_max) == (5, 16 << 20)
+        config.change({"timeout": 9, "key_bytes_max": 512 << 20})
+    assert (config.timeout, config.key_bytes_max) == (5, 64 << 10)
     with pytest.raises(ValidationError):
         config.timeout = 1
 

@@ -200,9 +200,10 @@ def test_together_commands_make_no_value_longer_than_one_may() -> None:
 
 
 def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission", "connections"):
+    for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
-    bench = Bench()
+    monkeypatch.setattr("kvservice.dispatch.entry_sizes.COMMAND_OVERHEAD_BYTES", 0)
+    bench = Bench(value_bytes_max=1024, key_bytes_max=256)
     bench.node.is_sole_voter = False
     peer = bench.peer()
     lines = [f"SET k{number} {'v' * 300}" for number in range(4)]
@@ -213,7 +214,7 @@ def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.Monkey
         [reply] = texts(bench.run(peer, "EXEC"))
         assert replies == ["OK", *[QUEUED] * 4]
         assert str(reply).startswith("EXECABORT Transaction discarded because of: 'exec' is 12")
-        assert str(reply).endswith("and a cluster takes commands of at most 1000 bytes")
+        assert str(reply).endswith("and a cluster takes commands of at most 1024 bytes (value-bytes-max)")
     assert bench.payloads() == []
 
 

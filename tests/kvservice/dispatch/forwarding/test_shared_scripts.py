@@ -135,8 +135,8 @@ def test_a_followers_client_gets_busy_while_the_script_of_another_runs_away(clus
     propose(cluster)
     submit(cluster, other, COUNT)
     link, _calls = propose(cluster)
-    for _ in range(5):
-        leader.now_s += 3
+    for _ in range(60):
+        leader.now_s += 0.25
         leader.fire_timers()
     cluster.turn()
     link.carry()

@@ -7,8 +7,11 @@ import pytest
 from kvservice.dispatch.scripts.commands import TooMuchWritten
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine.tables.libraries import Libraries
+from replication.feature_level import LEVEL_4, LEVEL_5
 from tests.kvservice.fake_node import Bench, texts
 
+ABOVE_16_MIB = "the script writes more than 16777216 bytes, the limit"
+TOO_MUCH = ErrorReply(TooMuchWritten(f"{ABOVE_16_MIB} (script-write-bytes-max); none of it was applied"))
 UP = [b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"n"]
 
 
@@ -30,20 +33,19 @@ def together(bench, *commands, peers=None):
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_a_script_that_writes_without_end_is_ended_before_it_fills_the_node(is_first):
-    bench = Bench()
+    bench = Bench(script_write_bytes_max="16mb")
     endless = script("local text = ('x'):rep(1e6) for i = 1, 5000 do redis.pcall('SET', 'k' .. i, text) end")
-    refused = ErrorReply(TooMuchWritten())
     if is_first:
-        assert together(bench, endless, UP, UP) == [refused, 1, 2]
+        assert together(bench, endless, UP, UP) == [TOO_MUCH, 1, 2]
     else:
-        assert together(bench, UP, endless, UP) == [1, refused, 2]
+        assert together(bench, UP, endless, UP) == [1, TOO_MUCH, 2]
     assert together(bench, [b"DBSIZE"], [b"GET", b"n"]) == [1, b"2"]
 
 
 def test_writes_that_fail_on_ever_new_keys_do_not_fill_the_journal():
     failing = "local name = ('k'):rep(60000) for i = 1, 1000 do redis.pcall('LSET', name .. %s, 0, 'x') end return 1"
-    assert together(Bench(), script(failing % "i")) == [ErrorReply(TooMuchWritten())]
-    assert together(Bench(), script(failing % "1")) == [1]
+    assert together(Bench(script_write_bytes_max="16mb"), script(failing % "i")) == [TOO_MUCH]
+    assert together(Bench(script_write_bytes_max="16mb"), script(failing % "1")) == [1]
 
 
 def test_a_script_whose_short_commands_add_too_much_memory_is_refused_in_time():
@@ -56,10 +58,28 @@ def test_a_script_whose_short_commands_add_too_much_memory_is_refused_in_time():
 
 
 def test_scripts_that_are_too_much_for_one_entry_get_several():
-    bench = Bench()
+    bench = Bench(script_write_bytes_max="16mb")
     large = script("redis.call('SET', 'k', ('x'):rep(7e6)) return redis.call('INCR', 'n')")
     assert together(bench, *[large] * 5) == [1, 2, 3, 4, 5]
     assert [len(payload) // 7_000_000 for payload in bench.payloads()] == [2, 2, 1]
+
+
+def test_script_writes_keep_the_old_limit_until_every_member_is_upgraded():
+    bench = Bench()
+    large = script("for i = 1, 17 do redis.call('SET', 'k', ('x'):rep(2^20)) end return 1")
+    bench.machine.reported_level = LEVEL_4
+    [refusal] = texts(together(bench, large))
+    assert refusal.startswith(f"ERR {ABOVE_16_MIB} until every member is upgraded")
+    bench.machine.reported_level = LEVEL_5
+    assert together(bench, large) == [1]
+
+
+def test_a_script_that_writes_a_value_above_the_limit_is_undone_even_if_it_catches_errors():
+    bench = Bench(value_bytes_max="16mb")
+    source = "redis.call('SET', 'before', 1) redis.pcall('SET', 'k', ('x'):rep(2^24 + 1)) return 1"
+    [refusal] = texts(together(bench, script(source)))
+    assert "a value of 16777217 bytes, and the limit is 16777216 (value-bytes-max)" in refusal
+    assert together(bench, [b"DBSIZE"]) == [0]
 
 
 def test_a_key_that_is_too_long_fails_its_script_and_no_other():

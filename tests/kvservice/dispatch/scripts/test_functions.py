@@ -209,7 +209,7 @@ def test_a_library_that_loads_for_half_a_second_is_refused_and_other_writes_go_o
     bench.connections.submit(loader, [[b"FUNCTION", b"LOAD", b"#!lua name=z\nwhile true do end"]], None)
     bench.turn()
     bench.send(writer, "SET a 1")
-    for now_s, is_running in (0.0, True), (0.499, True), (0.501, False):
+    for now_s, is_running in (0.0, True), (0.25, True), (0.499, True), (0.501, False):
         bench.now_s = now_s
         for _ in range(30):
             bench.fire_timers()

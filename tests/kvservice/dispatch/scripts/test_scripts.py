@@ -91,6 +91,11 @@ class HeldEngine:
 
     def wait(self, seconds):
         """Let time pass while a script runs."""
+        for _ in range(round(seconds * 10)):
+            self.stall(0.1)
+
+    def stall(self, seconds):
+        """Let time pass while the process is stopped."""
         self._bench.now_s += seconds
         for _ in range(4):
             self._bench.fire_timers()
@@ -100,7 +105,7 @@ class ScriptBench(Bench):
     """A bench whose scripts are functions of Python."""
 
     def __init__(self, **settings: object) -> None:
-        super().__init__(**settings)
+        super().__init__(script_write_bytes_max="16mb", **settings)
         self.lua = self.connections.node_commands.scripts.engine = HeldEngine(self)
         for source in BODIES:
             self.run(self.peer(), f"SCRIPT LOAD {source.decode()}")
@@ -278,6 +283,19 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     bench.end_round()
     assert texts(peer.taken()) == ["ERR the script ran longer than 2000 ms"]
     assert bench.run(third, "GET n") == [None]
+
+
+def test_a_stall_of_the_process_does_not_count_as_the_time_of_a_script() -> None:
+    bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
+    peer, another = bench.peer(), bench.peer()
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.send(another, "INCR n")
+    bench.lua.stall(10)
+    bench.lua.wait(0.1)
+    assert peer.taken() == another.taken() == []
+    run_one_entry(bench)
+    assert peer.taken() == [1]
 
 
 @pytest.mark.parametrize("inside", ["INCR x", "EVAL up 1 x"])
@@ -497,7 +515,7 @@ def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
     bench.run(peer, "WATCH k")
     bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n")
     [refusal] = texts(bench.run(peer, "EXEC"))
-    assert "writes more than 16 MiB" in str(refusal)
+    assert "writes more than 16777216 bytes" in str(refusal)
     assert len(bench.machine.tables.of(WatchTable)) == 0
 
 

@@ -110,7 +110,7 @@ def test_another_script_of_the_same_batch_invalidates_a_key(cluster):
 
 
 def test_a_write_that_is_undone_does_not_end_the_tracking_of_its_key(cluster, monkeypatch):
-    monkeypatch.setattr(commands, "WRITTEN_BYTES_MAX", 500)
+    monkeypatch.setattr(commands, "script_write_bytes_max", lambda _config, _level: 500)
     client = Client(cluster, "n1", "NOLOOP")
     value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
     assert (value, type(refusal.cause), pushes) == (b"1", commands.TooMuchWritten, [invalidation("u")])

@@ -8,7 +8,7 @@ from starlette.requests import Request
 
 from kvservice.errors import Loading, WrongPassword
 from kvservice.http.api import guards
-from kvservice.http.api.decoding import BODY_BYTES_MAX
+from kvservice.http.api.decoding import body_bytes_max
 from kvservice.http.api.errors import HttpError
 from kvservice.http.api.routes import ROUTES
 from kvservice.node.acl.users import FAILURES_FREE, Rights
@@ -73,8 +73,11 @@ def test_what_a_form_can_send_is_refused(http, kind):
         assert refusal(http.post(path, content="{}", headers={"content-type": kind})) == (415, "NOT_JSON")
 
 
+BODY_BYTES_MAX = body_bytes_max(Config())
+
+
 def test_the_manual_has_the_limit_of_a_body():
-    assert f"body can have up to {BODY_BYTES_MAX / 2**20:g} MiB" in (ROOT / "docs" / "http.md").read_text()
+    assert f"body can have up to {BODY_BYTES_MAX // 2**20} MiB" in (ROOT / "docs" / "http.md").read_text()
 
 
 @pytest.mark.parametrize(("table", "depth_max"), [("{t}", 256), ("{map={k=t}}", 128)])

@@ -18,8 +18,8 @@ import java.util.function.Supplier;
 
 /** The connections of a client, one a node, made when it is first asked. */
 final class Connections implements AutoCloseable {
-  /** The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB. */
-  private static final int MESSAGE_BYTES_MAX = 64 << 20;
+  /** Above the largest value that a server can be set to take. The server enforces its own limit. */
+  private static final int MESSAGE_BYTES_MAX = 1 << 30;
 
   private static final Metadata.Key<String> AUTHORIZATION =
       Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
