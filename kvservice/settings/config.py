@@ -453,9 +453,9 @@ class Config(BaseModel):
         256 * MB, "Maximum memory for a script's Lua values.", unit="bytes", ge=16 * MB, le=16 * GB
     )
     script_write_bytes_max: Size = _clients(
-        script_bytes_for(VALUE_BYTES), "Maximum size of the write commands of one script, as the log stores them. A "
-        "script that writes more fails and has no effect. If this is not set, it shrinks to fit a small memory budget "
-        "and grows to fit value_bytes_max.", unit="bytes", ge=1, le=script_bytes_for(512 * MB),
+        script_bytes_for(VALUE_BYTES), "Maximum size of the write commands of one script, counting 100 bytes more for "
+        "each argument. A script that writes more fails and has no effect. If this is not set, it shrinks to fit a "
+        "small memory budget and grows to fit value_bytes_max.", unit="bytes", ge=1, le=script_bytes_for(512 * MB),
     )  # fmt: skip
     grpc_max_message_bytes: Size = _clients(
         VALUE_BYTES + COMMAND_OVERHEAD_BYTES, "Maximum size of a gRPC message, sent or received. If this is not set, "

@@ -29,8 +29,8 @@ DERIVED_SETTINGS: Final = frozenset(
 
 
 def script_bytes_for(value_bytes: int) -> int:
-    """Return how much a script may write to store this much data, with the names and keys of its commands."""
-    return value_bytes + value_bytes // 8
+    """Return how much a script may write to store this much in values of 1 KB, with their commands and keys."""
+    return value_bytes + value_bytes // 2
 
 
 def derived_limits(given: Mapping[str, int], budget_bytes: int | None) -> dict[str, int]:

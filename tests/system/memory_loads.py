@@ -19,6 +19,8 @@ VALUE_BYTES = 10_000
 LARGE_BYTES = 24 * MB
 SERVICE = "/redan.kv.v1.KVService/"
 SET_SCRIPT = b"return redis.call('set', KEYS[1], ARGV[1])"
+WRITING_SCRIPT = b"for i = 1, 3600 do redis.call('set', 'key' .. i, ARGV[1]) end"
+"""With a value of VALUE_BYTES, it writes almost as much as a script may."""
 GREEDY_SCRIPT = b"local t = {} for i = 1, 50 do t[i] = string.rep(ARGV[1], 100) .. i end return t"
 
 
@@ -191,6 +193,7 @@ LOADS = {
         partial(stalls, lambda: command(b"EVAL", GREEDY_SCRIPT, b"0", value())): 4,
         partial(floods, sets): 50,
     },
+    "writing_scripts": {partial(floods, lambda: command(b"EVAL", WRITING_SCRIPT, b"0", value())): 10},
     "http_large_values": {partial(floods, large_http_set, plane="admin"): 40},
     "http_stalled": {
         partial(stalls, lambda: memoryview(large_http_set())[:-10], plane="admin"): 30,

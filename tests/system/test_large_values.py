@@ -1,8 +1,10 @@
 """The largest permitted value passes every protocol and survives every kind of copy, and a larger one is refused."""
 
 import json
+import subprocess
 from base64 import b64encode
 from hashlib import sha1
+from pathlib import Path
 from random import Random
 from urllib.request import urlopen
 
@@ -45,6 +47,13 @@ def digest(value):
     return len(value), sha1(value).hexdigest()
 
 
+def takes_writes(client):
+    try:
+        return client.delete("missing") == 0
+    except redis.exceptions.TryAgainError:
+        return False
+
+
 def alarms_of(node):
     with urlopen(f"http://{endpoint_of(node, 'admin')}/v1/cluster", timeout=TIMEOUT_S) as answer:
         return [alarm["kind"] for alarm in json.load(answer)["alarms"]]
@@ -69,6 +78,8 @@ def test_three_nodes_take_the_largest_value_and_refuse_a_larger_one(tmp_path, me
         assert client.delete("key") == 1
 
         client.eval(WRITE_IN_PIECES, 0, mebibytes)
+        # Until the leader has synced an entry that is larger than the log's share of memory, writes get TRYAGAIN.
+        until(lambda: takes_writes(client), "the leader's disk")
         with pytest.raises(redis.ResponseError, match=r"script-write-bytes-max.*none of it was applied"):
             client.eval(WRITE_IN_PIECES, 0, 2 * mebibytes)
         assert (client.llen("list"), client.dbsize()) == (mebibytes, 1)
@@ -114,3 +125,17 @@ def test_the_largest_value_survives_snapshot_backup_export_import_and_slot_move(
         move(cluster, "a", source, "--allow-pause")
         assert cluster[1]["n1"].client().info("keyspace")["db0"]["keys"] == 2
         check(source)
+
+
+@pytest.mark.nightly
+@pytest.mark.tools
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(not Path("/usr/share/php/Illuminate/Queue").exists(), reason="needs `make debian-clients`")
+@pytest.mark.parametrize("options", [(), CHART], ids=["default", "chart"])
+def test_laravel_drains_a_backlog_of_18000_due_jobs(tmp_path, options):
+    program = Path(__file__).parent / "packages" / "laravel_queue.php"
+    with ClusterProcesses(tmp_path, 3, *options, *UNDISTURBED, "--cluster-enabled", "never") as cluster:
+        follower = cluster.followers()[0]
+        host, port = follower.addresses["resp"]
+        assert subprocess.check_output(["php", program, host, str(port), "18000"], text=True) == "18000\n"
+        assert follower.client().keys() == []

@@ -23,15 +23,15 @@ def limits_in_mib(config):
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
-        ({}, (64, 72, 256, 65)),
-        (CHART, (24, 27, 64, 64)),
-        ({"process_memory_max": "256mb"}, (16, 18, 256, 64)),
-        ({"query_buffer_bytes_max": "16mb"}, (16, 72, 256, 64)),
-        ({"output_buffer_bytes_max": "64mb"}, (32, 72, 64, 64)),
-        ({"output_buffer_bytes_max": "2mb"}, (2, 72, 2, 64)),
-        ({"value_bytes_max": "1mb"}, (1, 72, 256, 64)),
-        ({"value_bytes_max": "512mb"}, (512, 576, 513, 513)),
-        ({**POD, "value_bytes_max": "64mb"}, (64, 72, 256, 65)),
+        ({}, (64, 96, 256, 65)),
+        (CHART, (24, 36, 64, 64)),
+        ({"process_memory_max": "256mb"}, (16, 24, 256, 64)),
+        ({"query_buffer_bytes_max": "16mb"}, (16, 96, 256, 64)),
+        ({"output_buffer_bytes_max": "64mb"}, (32, 96, 64, 64)),
+        ({"output_buffer_bytes_max": "2mb"}, (2, 96, 2, 64)),
+        ({"value_bytes_max": "1mb"}, (1, 96, 256, 64)),
+        ({"value_bytes_max": "512mb"}, (512, 768, 513, 513)),
+        ({**POD, "value_bytes_max": "64mb"}, (64, 96, 256, 65)),
         ({"script_write_bytes_max": "512mb", "grpc_max_message_bytes": "4mb"}, (64, 512, 256, 4)),
     ],
 )
@@ -42,13 +42,13 @@ def test_limits_that_are_not_set_are_derived(settings, expected):
 def test_a_change_of_another_setting_keeps_the_limits_of_the_budget():
     config = config_of(CHART)
     config.change({"timeout": 5})
-    assert limits_in_mib(config) == (24, 27, 64, 64)
+    assert limits_in_mib(config) == (24, 36, 64, 64)
     assert "value_bytes_max" not in config.model_fields_set, "that would turn large bitmaps off"
 
 
 def test_the_limits_follow_a_change_of_the_value_limit_in_both_directions():
     config = config_of({})
     config.change({"value_bytes_max": "512mb"})
-    assert limits_in_mib(config) == (512, 576, 513, 513)
+    assert limits_in_mib(config) == (512, 768, 513, 513)
     config.change({"value_bytes_max": "8mb"})
-    assert limits_in_mib(config) == (8, 72, 256, 64)
+    assert limits_in_mib(config) == (8, 96, 256, 64)
