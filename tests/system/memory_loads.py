@@ -193,7 +193,7 @@ LOADS = {
         partial(stalls, lambda: command(b"EVAL", GREEDY_SCRIPT, b"0", value())): 4,
         partial(floods, sets): 50,
     },
-    "writing_scripts": {partial(floods, lambda: command(b"EVAL", WRITING_SCRIPT, b"0", value())): 10},
+    "writing_scripts": {partial(stalls, lambda: command(b"EVAL", WRITING_SCRIPT, b"0", value())): 10},
     "http_large_values": {partial(floods, large_http_set, plane="admin"): 40},
     "http_stalled": {
         partial(stalls, lambda: memoryview(large_http_set())[:-10], plane="admin"): 30,
