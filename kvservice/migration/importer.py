@@ -23,9 +23,9 @@ from typing import Final
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.files import Files
+from kvservice.migration.following import Follower, open_follower
 from kvservice.migration.loader import Loader, release_deadlines
 from kvservice.migration.rdb_reader import Library
-from kvservice.migration.replica import Replica
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import Source
@@ -90,14 +90,14 @@ class Importer:
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
         layout = self._check_cluster(replays=follows, follows=follows)
-        with _naming(source), closing(Replica(source, self.display)) as replica, ExitStack() as stack:
-            replica.begin()
-            if not replica.is_of_cluster:
+        with _naming(source), closing(open_follower(source, self.display)) as follower, ExitStack() as stack:
+            follower.begin(None)
+            if not follower.is_of_cluster:
                 self._warn_of_cluster_mode()
             if self.flushes and any(self._content()):
-                parts = replica.checked_snapshot(stack.enter_context(TemporaryFile(prefix="redan-import-")))
+                parts = follower.first_copy(stack.enter_context(TemporaryFile(prefix="redan-import-")))
             else:
-                parts = replica.snapshot("copying")
+                parts = follower.first_copy(None)
             with self._loading(layout, replays=follows, replaces=self.replaces) as loader:
                 for part in parts:
                     loader.add(part)
@@ -105,8 +105,8 @@ class Importer:
                 stack.close()
                 if follows:
                     assert isinstance(loader, Loader)
-                    _switch_on_signal(replica)
-                    replica.follow(loader)
+                    _switch_on_signal(follower)
+                    follower.follow(loader)
         if follows and loader.refused:
             self.display.say("the source has no more writes; look at the listed keys before you move your clients")
         elif follows:
@@ -224,13 +224,13 @@ def _naming(source: Source) -> Iterator[None]:
         raise MigrationError(f"{source}: {error.strerror or error}{hint}") from None
 
 
-def _switch_on_signal(replica: Replica) -> None:
+def _switch_on_signal(follower: Follower) -> None:
     """Make the first SIGINT or SIGTERM request the cutover, and the second abort."""
 
     def switch(_number: int, _frame: object) -> None:
-        if replica.is_switching:
+        if follower.is_switching:
             raise KeyboardInterrupt
-        replica.is_switching = True
+        follower.is_switching = True
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, switch)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from time import time_ns
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from kvservice import errors
@@ -41,6 +41,14 @@ NOT_UPGRADED: Final = (
 )
 
 
+class Progress(NamedTuple):
+    """How much of a server the cluster has. Only the follower that wrote the two texts knows what they mean."""
+
+    source_id: str
+    position: str
+    """Empty until the first copy is complete."""
+
+
 class Loader:
     """Loads the data of one import. Its methods raise RedanError if the cluster stops accepting data."""
 
@@ -59,6 +67,7 @@ class Loader:
         self._writes: list[Write] = []
         self._write_bytes = 0
         self._skips_pieces = False
+        self._progress: Progress | None = None
         self.keys = self.libraries = self.commands = self.expired = self.refused = 0
 
     def add(self, part: Part | list[Write]) -> None:
@@ -81,6 +90,10 @@ class Loader:
                 self._refuse(part)
             case _:
                 self._add_writes(part)
+
+    def reach(self, progress: Progress) -> None:
+        """Note that the cluster will be at ``progress`` once it has all that was added."""
+        self._progress = progress
 
     def flush(self) -> None:
         """Return when the cluster has all that was added."""

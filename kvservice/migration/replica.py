@@ -25,7 +25,7 @@ from kvservice.migration.buffer import Buffer
 from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError, TruncatedError
-from kvservice.migration.loader import Loader
+from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Part, RdbReader
 from kvservice.migration.source import Link, Source
 from kvservice.rdb.file import fixed
@@ -67,7 +67,12 @@ class Replica:
         """Close the connection."""
         self._link.close()
 
-    def begin(self) -> None:
+    @property
+    def progress(self) -> Progress:
+        """The replication id, and the offset and the selected database after all that was given to the loader."""
+        return Progress(self._replication_id, f"{self._offset} {self._commands.database}")
+
+    def begin(self, recorded: Progress | None) -> bool:
         """Request a full synchronization from the source."""
         fields = self._source.info()
         if "redan_version" in fields:
@@ -83,6 +88,7 @@ class Replica:
         if answer is None:
             raise MigrationError("it does not answer PSYNC as Redis does")
         self._replication_id, self._offset = answer[1], int(answer[2])
+        return False
 
     def _psync(self, replication_id: str, offset: int) -> str:
         self._link.ask("REPLCONF", "capa", "eof", "capa", "psync2")
@@ -92,7 +98,11 @@ class Replica:
         self._link.socket.settimeout(SILENCE_SECONDS_MAX)
         return self._link.ask("PSYNC", replication_id, str(offset))
 
-    def snapshot(self, title: str, keep: Callable[[bytes], object] | None = None) -> Iterator[Part]:
+    def first_copy(self, spool: BinaryIO | None) -> Iterator[Part]:
+        """Return the source's snapshot. With ``spool``, it is read to its end first."""
+        return self._snapshot("copying") if spool is None else self._checked_snapshot(spool)
+
+    def _snapshot(self, title: str, keep: Callable[[bytes], object] | None = None) -> Iterator[Part]:
         """Yield the source's snapshot as it arrives, and pass its bytes to ``keep``."""
         buffer = self._link.buffer
         try:
@@ -108,7 +118,7 @@ class Replica:
             ) from None
         self._commands.database = reader.stream_database
 
-    def checked_snapshot(self, file: BinaryIO) -> Iterator[Part]:
+    def _checked_snapshot(self, file: BinaryIO) -> Iterator[Part]:
         """Read the whole snapshot into a file now, which validates it; return an iterator over that copy."""
 
         def keep(content: bytes) -> None:
@@ -119,7 +129,7 @@ class Replica:
                     f"its snapshot cannot be kept in {gettempdir()}: {error.strerror}; TMPDIR names another directory"
                 ) from None
 
-        deque(self.snapshot("checking", keep), maxlen=0)
+        deque(self._snapshot("checking", keep), maxlen=0)
         size_bytes = file.tell()
         file.seek(0)
         buffer = Buffer(file.read)

@@ -1,0 +1,60 @@
+"""What the import needs from a way to copy and follow a running server, and the choice of that way.
+
+``Importer.from_server`` calls ``begin``. Unless that has resumed, it gives ``first_copy`` to a Loader, and stores
+``progress`` in the cluster's record of the import. It then calls ``follow``, and ends the record when that returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import BinaryIO, Protocol
+
+from kvservice.migration.command_reader import Write
+from kvservice.migration.display import Display
+from kvservice.migration.loader import Loader, Progress
+from kvservice.migration.rdb_reader import Part
+from kvservice.migration.replica import Replica
+from kvservice.migration.source import Source
+
+
+class Follower(Protocol):
+    """One way to copy and follow a server. Its methods raise MigrationError, OSError, and the loader's errors."""
+
+    is_of_cluster: bool
+    """Whether the source is a Redis Cluster with one shard. Set by ``begin``."""
+    is_switching: bool
+    """Set by the importer to request the switch, possibly from a signal handler."""
+
+    @property
+    def progress(self) -> Progress:
+        """Where the source is once the cluster has the whole first copy. Its ``source_id`` is known after ``begin``."""
+
+    def begin(self, recorded: Progress | None) -> bool:
+        """Connect to the source, without changing the cluster. Return whether the import resumes.
+
+        ``recorded`` is what an earlier import has left in the cluster, possibly by another way or from another server.
+        If this returns True, the cluster keeps its keys and ``follow`` is called next. Otherwise ``first_copy`` is, and
+        its parts go into an empty cluster.
+        """
+
+    def first_copy(self, spool: BinaryIO | None) -> Iterator[Part | list[Write]]:
+        """Return the source's data, for ``Loader.add``.
+
+        ``spool`` is an empty temporary file if the cluster has data that is flushed as soon as this call returns. A way
+        that can do so reads and checks the whole source first, and keeps it there.
+        """
+
+    def follow(self, loader: Loader) -> None:
+        """Apply the source's changes, and return when the switch was requested and the cluster has all of them.
+
+        Any write may be given to ``loader.add``, also RESTORE with REPLACE, DEL and FLUSHALL. ``loader.reach`` records
+        how far they go. Raise MigrationError if writes may be missing, as when the source is no longer the primary.
+        """
+
+    def close(self) -> None:
+        """Close the connections to the source."""
+
+
+def open_follower(source: Source, display: Display) -> Follower:
+    """Return the way in which a server is copied and followed. Raise MigrationError, OSError."""
+    return Replica(source, display)
