@@ -19,6 +19,8 @@ Tree::
     │   ├── CrossSlot           with shards, the keys are in different slots
     │   ├── NotWithShards       a cluster with shards does not support the command in this form
     │   ├── PlanRefused         the plan of the shards cannot be changed in this way now
+    │   ├── ReadOnly            an import follows a server, and no other client may write
+    │   ├── ImportRefused       the request does not fit the running import
     │   └── ScriptMissing       no script with this digest
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
     │   ├── NotLeader           another node is the leader; the hint names it
@@ -235,6 +237,22 @@ class PlanRefused(RequestError):
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "PLAN_REFUSED"
+
+
+class ReadOnly(RequestError):
+    """An import follows a server, and no other client may write until it ends."""
+
+    resp_prefix = "READONLY"
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "READ_ONLY"
+    default_text = "You can't write against a read only replica. `redan import` is following a server."
+
+
+class ImportRefused(RequestError):
+    """Another import is running, this one has ended, or the cluster is not empty."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "IMPORT_REFUSED"
 
 
 class NotAppliedError(RedanError):

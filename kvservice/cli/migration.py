@@ -73,7 +73,7 @@ def import_(
     release: Annotated[
         bool,
         typer.Option(
-            "--release-deadlines", help="Import nothing; only restore the expiry times after an import was killed."
+            "--release-deadlines", help="Import nothing; only end an import that was killed, so that keys expire again."
         ),
     ] = False,
     timeout: Timeout = 30.0,
@@ -121,7 +121,7 @@ def import_(
         )  # fmt: skip
         if release:
             importer.release()
-            display.say("all keys have their real deadlines")
+            display.say("no import is running, and all keys have their real deadlines")
             return
         paths = [Path(each) for each in (source, *more)]
         refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)

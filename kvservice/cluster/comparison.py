@@ -199,7 +199,7 @@ class _Walk:
         if self._walk is None:
             self._walk = SnapshotWalk(machine.databases, level=machine.tables.level)
             machine.add_reader(self._walk)
-            self._stamp_ms = machine.clock.stamp_ms
+            self._stamp_ms = machine.clock.expired_ms
             tables = {
                 form.name: cast("StateTable", machine.tables.of(its_class)).digest
                 for its_class, form in TABLE_FORMATS.items()

@@ -70,7 +70,7 @@ class KeyUpkeep:
     def _move_time_if_due(self) -> None:
         """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
         machine = self._replica.machine
-        now_ms = self._replica.runner.wall_clock_ms()
+        now_ms = machine.clock.due_by(self._replica.runner.wall_clock_ms())
         for database in machine.databases:
             due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
             if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:

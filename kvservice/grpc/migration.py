@@ -2,38 +2,44 @@
 
 Guarantees: the same as grpc/kv. A replayed command that cannot run is reported and does not stop the others.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
-Reference: redan/migration/v1/migration.proto; commands/internal/importing.
+Reference: redan/migration/v1/migration.proto; commands/internal/importing and import_record.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from itertools import chain, groupby
+from typing import Any, Final, NamedTuple
 
 from kvservice.commands.generic.keys import destination_database
+from kvservice.commands.internal import import_record
+from kvservice.commands.internal.import_record import BATCH, PACKED, failures_in, may_be_packed
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
-from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
+from kvservice.grpc.commands import check_database, integer_of, list_of, refusal, succeeded
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
-from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, CommandSpec
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.payload import leading_commands
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import NAME_OF, QUOTED_BYTES_MAX, Args, CommandSpec
 from kvservice.state_machine.tables.shards import ShardTable
+from redan.kv.v1.kv_pb2 import READ_MODE_LINEARIZABLE
 from redan.migration.v1 import migration_pb2 as pb
+from replication.feature_level import LEVEL_5
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 
 HOLDER_CHARACTERS_MAX: Final = 64
 HOLD_SECONDS_MAX: Final = 3600
-MOVING: Final = frozenset({b"COPY", b"MOVE", b"RENAMENX"})
-"""These answer 0 and no error if their key is missing. Redis propagates them only if they succeeded."""
+TEXT_BYTES_MAX: Final = 4096
 MODULE_KEYS: Final = dict.fromkeys((b"JSON.MSET", b"TS.MADD"), slice(1, None, 3))
 """The keys of the commands that Redan lacks, unless the first argument is the only one."""
 
@@ -47,8 +53,65 @@ def migration_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
         "Replay": service.replay,
         "ReleaseDeadlines": service.release_deadlines,
         "HoldPlan": service.hold_plan,
+        "GetImport": service.get_import,
+        "BeginImport": service.begin_import,
+        "ApplyCommands": service.apply_commands,
+        "EndImport": service.end_import,
     }
     return {name: partial(unary, gate, call=call) for name, call in calls.items()}
+
+
+class _Plan(NamedTuple):
+    """The commands of one request."""
+
+    placed: list[tuple[int, Args, list[Args]]]
+    """Those for the log, each with its database and the commands of the request that it stands for."""
+    failed: list[tuple[int, Args, str]]
+    """Database, command and reason."""
+    specs: set[CommandSpec]
+
+    @property
+    def commands(self) -> list[Args]:
+        return [args for _, args, _ in self.placed]
+
+    @property
+    def first_database(self) -> int:
+        return self.placed[0][0] if self.placed else 0
+
+    def place(self, database: int, args: Args, originals: list[Args]) -> None:
+        if self.placed and database != self.placed[-1][0]:
+            self.placed.append((database, [b"SELECT", b"%d" % database], []))
+        self.placed.append((database, args, originals))
+
+
+def _decoded(resp: bytes) -> list[Args]:
+    commands, end = leading_commands(resp, 0, len(resp))
+    if end < len(resp):
+        raise InvalidField("commands", f"have no valid command at byte {end}")
+    return [*commands]
+
+
+def _text_of(text: str, field: str) -> bytes:
+    if len(encoded := text.encode()) > TEXT_BYTES_MAX:
+        raise InvalidField(field, f"must be at most {TEXT_BYTES_MAX} bytes long, got {len(encoded)}")
+    return encoded
+
+
+def _importer_of(importer: str) -> bytes:
+    if not 0 < len(importer) <= HOLDER_CHARACTERS_MAX:
+        raise InvalidField("importer", f"must have 1 to {HOLDER_CHARACTERS_MAX} characters")
+    return importer.encode()
+
+
+def _progress_of(progress: pb.ImportProgress) -> tuple[bytes, bytes]:
+    return _text_of(progress.source_id, "progress.source_id"), _text_of(progress.position, "progress.position")
+
+
+def _batch(importer: str, progress: pb.ImportProgress, refused: int, name: bytes, commands: list[Args]) -> Args:
+    args = [name, _importer_of(importer), *_progress_of(progress), b"%d" % refused]
+    for command in commands:
+        args += b"%d" % len(command), *command
+    return args
 
 
 class MigrationService:
@@ -98,42 +161,146 @@ class MigrationService:
         config = self._backend.config
         flags |= REPLACE * request.replace | HOLD * request.hold_deadlines
         args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, records]
-        expired, refused = list_of(await self._backend.once(context, request, args))
+        if request.importer:
+            batch = _batch(request.importer, pb.ImportProgress(), 0, BATCH.growing, [args])
+            [reply] = list_of(await self._backend.once(context, request, batch))
+        else:
+            reply = await self._backend.once(context, request, args)
+        expired, refused = list_of(reply)
         return expired, [pb.Refusal(database=request.database, key=key, reason=why.decode()) for key, why in refused]
+
+    # -- the record of an import --------------------------------------------------------------------------------------
+
+    async def get_import(self, _request: pb.GetImportRequest, context: CallContext) -> pb.GetImportResponse:
+        """REDAN.IMPORT.GET."""
+        machine, config = self._backend.replica.machine, self._backend.config
+        if machine.level < LEVEL_5:
+            return pb.GetImportResponse(feature_level=machine.level)
+        evicted, *record = list_of(await self._backend.one(context, 0, [import_record.GET], READ_MODE_LINEARIZABLE))
+        running = None
+        if record:
+            _importer, address, source_id, position, refused, evicted_before = record
+            running = pb.RunningImport(
+                address=address.decode(), refused=refused, evicted_keys_before=evicted_before,
+                progress=pb.ImportProgress(source_id=source_id.decode(), position=position.decode()),
+            )  # fmt: skip
+        return pb.GetImportResponse(
+            feature_level=machine.level, has_shards=self._has_shards, running=running, evicted_keys=evicted,
+            used_bytes=machine.memory.used_bytes, maxmemory_bytes=config.maxmemory,
+            evicts=config.maxmemory_policy != "noeviction",
+        )  # fmt: skip
+
+    async def begin_import(self, request: pb.BeginImportRequest, context: CallContext) -> pb.BeginImportResponse:
+        """REDAN.IMPORT.BEGIN or REDAN.IMPORT.RESUME."""
+        source_id, position = _progress_of(request.progress)
+        args = [_importer_of(request.importer), _text_of(request.address, "address"), source_id]
+        if request.flush:
+            self._backend.session(context).check(b"FLUSHALL")
+            self._backend.session(context).check(b"FUNCTION", b"FLUSH")
+            args = [import_record.BEGIN, *args, import_record.FLUSH]
+        elif position:
+            args = [import_record.RESUME, *args, position]
+        else:
+            args = [import_record.BEGIN, *args, import_record.EMPTY]
+        await self._once(context, request.request_id, 0, args)
+        return pb.BeginImportResponse()
+
+    async def end_import(self, request: pb.EndImportRequest, context: CallContext) -> pb.EndImportResponse:
+        """REDAN.IMPORT.END."""
+        importer = _importer_of(request.importer) if request.importer else b""
+        await self._once(context, request.request_id, 0, [import_record.END, importer])
+        return pb.EndImportResponse()
+
+    async def _once(self, context: CallContext, request_id: str, database: int, args: Args) -> Reply:
+        """Run a write that must have a request id. Raise its error."""
+        if not request_id:
+            raise InvalidField("request_id", "is required")
+        return succeeded(
+            await self._backend.one(context, database, self._backend.session(context).once(args, request_id))
+        )
+
+    # -- commands -----------------------------------------------------------------------------------------------------
+
+    async def apply_commands(self, request: pb.ApplyCommandsRequest, context: CallContext) -> pb.ApplyCommandsResponse:
+        """REDAN.IMPORT.BATCH."""
+        runs = [(each.database, _decoded(each.resp)) for each in request.commands]
+        if (count := sum(len(commands) for _, commands in runs)) > PARTS_MAX:
+            raise InvalidField("commands", f"must have at most {PARTS_MAX} commands, got {count}")
+        session, names = self._backend.session(context), set[bytes]()
+        for _, commands in runs:
+            names.update(map(NAME_OF, commands))
+        # A script's batch runs on a draft, which must see the keys of each command. FUNCTION LOAD counts as a script.
+        may_pack = not any(spec.group == "scripting" for spec in map(self._table.find, names) if spec)
+        specs = {name: self._table.by_name[name] for name in names & self._table.by_name.keys() if may_pack}
+        packable = {name: spec for name, spec in specs.items() if may_be_packed(spec)}
+        plan = _Plan([], [], set())
+        for database, commands in runs:
+            for is_packed, group in self._grouped(database, commands, packable):
+                if not is_packed:
+                    self._place_each(plan, database, group)
+                    continue
+                for args in group if session.forbids is not None else ():
+                    session.check(*args)
+                plan.place(database, [PACKED, encode_commands(group)], group)
+                plan.specs.add(self._table.spec_for([PACKED, b""]))
+        name = BATCH.name_for(plan.specs, is_watching=True)
+        args = _batch(request.importer, request.progress, request.refused + len(plan.failed), name, plan.commands)
+        replies = list_of(await self._once(context, request.request_id, plan.first_database, args))
+        return pb.ApplyCommandsResponse(refusals=self._settle(plan, replies), failed=len(plan.failed))
+
+    def _grouped(
+        self, database: int, commands: list[Args], packable: dict[bytes, CommandSpec]
+    ) -> Iterator[tuple[bool, list[Args]]]:
+        """Split commands into those that may be packed, which nothing checks later, and the others. Hot path."""
+        machine, short_bytes = self._backend.replica.machine, self._backend.config.key_bytes_max
+        is_short = max(map(len, chain.from_iterable(commands)), default=0) <= short_bytes
+        valid = {
+            (name, count)
+            for name, count in set(zip(map(NAME_OF, commands), map(len, commands), strict=True))
+            if (spec := packable.get(name)) is not None
+            and spec.arity_min <= count <= spec.fast_path_args_max
+            and spec.level_of_any_call <= machine.level
+            and machine.context.may_select(database)
+        }
+        for is_packed, group in groupby(
+            commands, lambda args: (args[0], len(args)) in valid and (is_short or max(map(len, args)) <= short_bytes)
+        ):
+            yield is_packed, [*group]
 
     async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
         """REDAN.EXEC, or with shards REDAN.IMPORT.REPLAY."""
         if len(request.commands) > PARTS_MAX:
-            raise InvalidField("commands", f"must have at most {PARTS_MAX} elements, got {len(request.commands)}")
+            raise InvalidField("commands", f"must have at most {PARTS_MAX} commands, got {len(request.commands)}")
         if not request.request_id:
             raise InvalidField("request_id", "is required")
-        failed: list[tuple[int, Args, str]] = []
-        specs: set[CommandSpec] = set()
-        placed: list[tuple[int, Args]] = []
+        plan, replies = _Plan([], [], set()), list[Reply]()
         for command in request.commands:
-            database, args = command.database, command.args[:]
+            self._place_each(plan, command.database, [command.args[:]])
+        if plan.placed:
+            name, *rest = composed(b"", plan.specs, plan.commands).args
+            if self._has_shards and REPLAY.name_for(plan.specs) in (REPLAY.writing, REPLAY.growing):
+                name = REPLAY.name_for(plan.specs)
+            replies = list_of(await self._once(context, request.request_id, plan.first_database, [name, *rest]))
+        return pb.ReplayResponse(refusals=self._settle(plan, replies), failed=len(plan.failed))
+
+    def _place_each(self, plan: _Plan, database: int, commands: list[Args]) -> None:
+        for args in commands:
             try:
                 check_database(database, self._backend.replica.machine)
-                specs.add(self._spec_for(args))
+                plan.specs.add(self._spec_for(args))
             except RequestError as error:
-                failed.append((database, args, error.text))
-                continue
-            if placed and database != placed[-1][0]:
-                placed.append((database, [b"SELECT", b"%d" % database]))
-            placed.append((database, args))
-        if placed:
-            name, *rest = composed(b"", specs, [args for _, args in placed]).args
-            if self._has_shards and REPLAY.name_for(specs) in (REPLAY.writing, REPLAY.growing):
-                name = REPLAY.name_for(specs)
-            whole = self._backend.session(context).once([name, *rest], request.request_id)
-            replies = list_of(await self._backend.one(context, placed[0][0], whole))
-            for place, reply in zip(placed, replies, strict=True):
-                if isinstance(reply, ErrorReply):
-                    failed.append((*place, reply.cause.text))
-                elif reply == 0 and place[1][0].upper() in MOVING:
-                    failed.append((*place, "the key that it copies or moves was not imported"))
-        refusals = [refusal for command in failed for refusal in self._refusals(*command)]
-        return pb.ReplayResponse(refusals=refusals, failed=len(failed))
+                plan.failed.append((database, args, error.text))
+            else:
+                plan.place(database, args, [args])
+
+    def _settle(self, plan: _Plan, replies: list[Reply]) -> list[pb.Refusal]:
+        """Add the commands that have failed when they ran to the plan, and return the refusals for all."""
+        for index, within, text in failures_in(plan.commands, replies):
+            database, _args, originals = plan.placed[index]
+            # A packed command fails as a whole only through a bug.
+            failed = originals if isinstance(replies[index], ErrorReply) else [originals[within]]
+            plan.failed.extend((database, args, text) for args in failed)
+        return [refusal for command in plan.failed for refusal in self._refusals(*command)]
 
     def _spec_for(self, args: Args) -> CommandSpec:
         """Return the spec of a command that may be replayed. Raise RequestError otherwise."""

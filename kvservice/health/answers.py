@@ -85,7 +85,7 @@ class ClusterState(Struct, frozen=True):
     state: State
     headline: str
     spare: str
-    """A sentence that says how many more nodes may fail."""
+    """A sentence that says how many more nodes may fail. Others follow for shards and for a running import."""
     speed: str
     """A sentence that says whether commands are slow."""
     majority: int

@@ -12,6 +12,7 @@ from kvservice.cluster.readiness import CATCHING_UP, LOADING_SNAPSHOT
 from kvservice.health.report import NOT_WAITING, Progress, Report
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
 from kvservice.node.shard_summary import ShardsSummary
+from kvservice.state_machine.tables.imports import RunningImport
 
 Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
 
@@ -96,6 +97,7 @@ class Facts(Struct, frozen=True):
     shards: ShardsSummary | None = None
     moved_s: float = 0.0
     """When this node last saw the plan of the shards change, or a slot move."""
+    importing: RunningImport | None = None
     broken_links: list[BrokenLink] = []
     """Only those that have lasted for some seconds (health/roster)."""
 

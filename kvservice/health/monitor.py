@@ -51,6 +51,7 @@ from kvservice.node.shard_summary import summary_of
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.state_machine.tables.backups import BackupTable
+from kvservice.state_machine.tables.imports import ImportTable
 from persistence.disk import Disk
 
 STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
@@ -228,6 +229,7 @@ class Vitals:
             cluster_id=self._members.cluster_id,
             shards=shards,
             moved_s=self._moved_s,
+            importing=self._node.machine.context.tables.of(ImportTable).running,
             broken_links=self._roster.broken_links(members, leader, monotonic()),
         )
 

@@ -45,7 +45,9 @@ def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
         if any(alarm.kind == "no_leader" for alarm in alarms):
             return Verdict("down", "Not serving", "A majority is reachable, but no leader is elected.")
         return Verdict("attention", "Electing a new leader", "Commands are waiting. This usually takes under a second.")
-    return Verdict(*_while_serving(facts, alarms), _spare(facts) + _shard(facts), speed_in_words(facts))
+    return Verdict(
+        *_while_serving(facts, alarms), _spare(facts) + _shard(facts) + _import(facts), speed_in_words(facts)
+    )
 
 
 def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
@@ -70,6 +72,17 @@ def _shard(facts: Facts) -> str:
     moving = "" if shards.is_done else f" {shards.slots_to_move:,} slots have yet to move."
     in_use = "1 shard is" if active == 1 else f"{active} shards are"
     return f" This is shard {shards.own}, with {slots:,} slots; {in_use} active.{moving}"
+
+
+def _import(facts: Facts) -> str:
+    """Describe a running import. It is no alarm, because nothing is wrong."""
+    if facts.importing is None:
+        return ""
+    if facts.importing.address:
+        what = "An import follows a server: writes get READONLY, and keys do not expire. If it was killed, run it again"
+    else:
+        what = "An import replays files: keys do not expire. If it was killed, run it again with --flush"
+    return f" {what}, or end it with `redan import --release-deadlines`."
 
 
 def _spare(facts: Facts) -> str:

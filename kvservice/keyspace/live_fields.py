@@ -47,8 +47,8 @@ class LiveFields:
 
     def count_expired(self) -> int:
         """Return how many fields are hidden. Raise TimestampNeeded."""
-        count = self.stored.count_due(self._clock.stamp_ms)
-        if count != self.stored.count_due(self._clock.now_ms):
+        count = self.stored.count_due(self._clock.expired_ms)
+        if count != self.stored.count_due(self._clock.due_by(self._clock.now_ms)):
             raise TimestampNeeded
         return count
 
@@ -76,7 +76,7 @@ class LiveFields:
 
 def live_fields(stored: ExpiringHash, clock: Clock) -> Hash:
     """Return what a command reads in place of an expiring hash: its plain hash, or ``LiveFields`` if some are due."""
-    if (earliest_ms := stored.earliest_ms) is None or earliest_ms > clock.now_ms:
+    if (earliest_ms := stored.earliest_ms) is None or not clock.is_due(earliest_ms):
         return stored.fields
     return cast("Hash", LiveFields(stored, clock))
 

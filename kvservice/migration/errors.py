@@ -7,3 +7,7 @@ class MigrationError(Exception):
 
 class TruncatedError(MigrationError):
     """The input ends inside a record."""
+
+
+class CannotResumeError(MigrationError):
+    """The source has lost what the import needs to go on, so a later import would have to start over too."""

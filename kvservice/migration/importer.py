@@ -1,10 +1,11 @@
 """`redan import`: the steps of an import from files or from a running server.
 
-Order: check the source → check or flush the cluster → load → release the held expiry times → print a summary. While
-commands are replayed, expiry times are held so that keys do not expire too early (commands/internal/importing).
+Order: check the source → check or flush the cluster → load → print a summary. An import that replays commands has a
+record in the cluster meanwhile (state_machine/tables/imports). Below feature level 5 it moves the expiry times instead
+(commands/internal/held_deadlines).
 Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
-replayed only into an empty cluster, because one of them may be FLUSHALL. Held expiry times are released even if the
-import fails, provided the cluster responds.
+replayed only into an empty cluster, because one of them may be FLUSHALL. A failed import leaves its record only if it
+can be resumed, or if the cluster does not respond. Evicted keys count as not imported.
 """
 
 from __future__ import annotations
@@ -18,21 +19,26 @@ from pathlib import Path
 from ssl import SSLError
 from tempfile import TemporaryFile
 from time import monotonic
-from typing import Final
+from typing import Final, NamedTuple
+from uuid import uuid4
 
+from kvservice.errors import ImportRefused
+from kvservice.migration import memory_estimate, record
 from kvservice.migration.display import Display
-from kvservice.migration.errors import MigrationError
+from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.following import Follower, open_follower
 from kvservice.migration.loader import Loader, release_deadlines
 from kvservice.migration.rdb_reader import Library
+from kvservice.migration.record import Progress
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import Source
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
-from redan_client.errors import RedanError
+from redan_client.errors import RedanError, RequestError
+from replication.feature_level import LEVEL_5
 
 NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
@@ -44,9 +50,46 @@ CLUSTER_MODE: Final = (
 )
 
 
+NO_RECORD: Final = (
+    "warning: until every member is upgraded, the cluster accepts other clients' writes during the import, and a "
+    "killed import must start over"
+)
+HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
+
+
+class _Cluster(NamedTuple):
+    """The cluster before the import."""
+
+    level: int
+    layout: Layout | None
+    """None unless it is prepared for shards."""
+    running: pb.RunningImport | None
+    """The record of an earlier import."""
+
+    @property
+    def has_records(self) -> bool:
+        return self.level >= LEVEL_5
+
+
+@dataclass(slots=True)
+class _Job:
+    """What is loaded, and how much of it is missing in the end."""
+
+    replays: bool
+    replaces: bool
+    flushes: bool
+    needed_bytes: int
+    address: str = ""
+    """Of the server that is followed."""
+    progress: Progress = Progress("", "")  # noqa: RUF009 - immutable
+    """With a position, the import resumes there."""
+    refused: int = 0
+    evicted: int = 0
+
+
 @dataclass(frozen=True, slots=True)
 class Importer:
-    """One import. Its methods return the number of refused items, and raise MigrationError or RedanError."""
+    """One import. Its methods return the number of items not imported, and raise MigrationError or RedanError."""
 
     target: Target
     display: Display
@@ -60,9 +103,13 @@ class Importer:
         with ExitStack() as stack:
             sources = [Files(path, stack) for path in paths]
             size_bytes = sum(files.size_bytes for files in sources)
+            replays, needed_bytes = False, 0
             with self.display.bar("checking", size_bytes) as advance:
-                replays = list in {type(part) for files in sources for part in files.read(advance)}
-            layout = self._check_cluster(replays=replays)
+                for part in (part for files in sources for part in files.read(advance)):
+                    replays |= isinstance(part, list)
+                    needed_bytes += memory_estimate.bytes_of_part(part)
+            cluster = self._check_cluster(replays=replays)
+            layout = cluster.layout
             if len(sources) == 1:
                 self._warn_of_cluster_mode()
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
@@ -74,8 +121,8 @@ class Importer:
                         "Redis Cluster, the file of a primary is missing"
                     )
             # A replay begins with an empty cluster, so all that it can replace is the library of an earlier file.
-            loading = self._loading(layout, replays=replays, replaces=self.replaces or (replays and len(sources) > 1))
-            with loading as loader, self.display.bar("importing", size_bytes) as advance:
+            job = _Job(replays, self.replaces or (replays and len(sources) > 1), self.flushes, needed_bytes)
+            with self._loading(cluster, job) as loader, self.display.bar("importing", size_bytes) as advance:
                 libraries: set[Library] = set()
                 for files in sources:
                     for part in files.read(advance):
@@ -85,64 +132,94 @@ class Importer:
                             libraries.add(part)
                         loader.add(part)
                     loader.flush()
-        return loader.refused
+        return job.refused + job.evicted
 
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
-        layout = self._check_cluster(replays=follows, follows=follows)
+        cluster = self._check_cluster(replays=follows, follows=follows)
+        recorded = None
+        if cluster.running is not None and not self.flushes:
+            recorded = Progress(cluster.running.progress.source_id, cluster.running.progress.position)
         with _naming(source), closing(open_follower(source, self.display)) as follower, ExitStack() as stack:
-            follower.begin(None)
+            needed_bytes = memory_estimate.bytes_of_server(source.info())
+            resumes = follower.begin(recorded)
+            # A followed server fills an empty cluster, so a key can only replace an earlier version of itself.
+            job = _Job(follows, self.replaces or follows, self.flushes, needed_bytes, str(source) if follows else "")
+            job.progress = recorded if recorded and resumes else Progress(follower.progress.source_id, "")
+            if resumes:
+                self.display.say("resuming the import that was interrupted")
+            elif recorded is not None:
+                if recorded != job.progress:
+                    raise MigrationError(
+                        f"the unfinished import of {cluster.running and cluster.running.address} cannot be resumed "
+                        f"from this server; --flush starts over, and {HOW_TO_END}"
+                    )
+                self.display.say("starting over, because the earlier import has no position to resume from")
+                job.flushes = True
             if not follower.is_of_cluster:
                 self._warn_of_cluster_mode()
-            if self.flushes and any(self._content()):
-                parts = follower.first_copy(stack.enter_context(TemporaryFile(prefix="redan-import-")))
-            else:
-                parts = follower.first_copy(None)
-            with self._loading(layout, replays=follows, replaces=self.replaces) as loader:
+            spools = job.flushes and any(self._content())
+            spool = stack.enter_context(TemporaryFile(prefix="redan-import-")) if spools else None
+            parts = () if resumes else follower.first_copy(spool)
+            with self._loading(cluster, job) as loader:
                 for part in parts:
                     loader.add(part)
                 loader.flush()
                 stack.close()
                 if follows:
                     assert isinstance(loader, Loader)
+                    loader.reach(follower.progress)
+                    loader.flush()
                     _switch_on_signal(follower)
                     follower.follow(loader)
-        if follows and loader.refused:
+        if follows and job.refused and not job.evicted:
             self.display.say("the source has no more writes; look at the listed keys before you move your clients")
-        elif follows:
+        elif follows and not job.evicted:
             self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
-        return loader.refused
+        return job.refused + job.evicted
 
     def release(self) -> None:
-        """Only restore the expiry times that a killed import has left held, on all shards."""
+        """Only end an import that was killed, on all shards: remove its record, or restore its held expiry times."""
+        cluster = self._cluster(frees_memory=True)
         with ExitStack() as stack:
-            for target in self._hold(self._layout(frees_memory=True), stack).values():
+            targets = self._hold(cluster.layout, stack)
+            if cluster.has_records:
+                _end_records(targets)
+            for target in targets.values():
                 release_deadlines(target)
 
-    def _layout(self, *, frees_memory: bool) -> Layout | None:
-        """Return the layout if the cluster is prepared for shards."""
-        # An empty batch reveals a missing permission or an outdated member before --flush removes anything.
-        try:
-            has_shards = self.target.call("ImportKeys", pb.ImportKeysRequest()).has_shards
-        except RedanError as error:
-            if not (frees_memory and error.reason == "OUT_OF_MEMORY"):
-                raise
-            has_shards = True  # it may have some
-        return self.read_layout() if has_shards else None
+    def _cluster(self, *, frees_memory: bool) -> _Cluster:
+        state = record.state_of(self.target)
+        level, has_shards, is_running = state.feature_level, state.has_shards, state.HasField("running")
+        # An empty batch reveals a missing permission, a full cluster or an outdated member before anything changes.
+        if not is_running:
+            try:
+                response = self.target.call("ImportKeys", pb.ImportKeysRequest())
+                level, has_shards = response.feature_level, response.has_shards
+            except RedanError as error:
+                if not (frees_memory and error.reason == "OUT_OF_MEMORY"):
+                    raise
+                has_shards |= level < LEVEL_5  # it may have some
+        return _Cluster(level, self.read_layout() if has_shards else None, state.running if is_running else None)
 
-    def _check_cluster(self, *, replays: bool, follows: bool = False) -> Layout | None:
-        """Return the layout, unless the cluster cannot take the import."""
-        layout = self._layout(frees_memory=self.flushes)
-        if follows and layout is not None and layout.has_several:
+    def _check_cluster(self, *, replays: bool, follows: bool = False) -> _Cluster:
+        """Return the state of the cluster, unless it cannot take the import."""
+        cluster = self._cluster(frees_memory=self.flushes)
+        if follows and cluster.layout is not None and cluster.layout.has_several:
             raise MigrationError(NO_FOLLOWING)
-        if replays and not self.flushes:
+        if self.flushes:
+            return cluster
+        if cluster.running is not None and not (follows and cluster.running.address):
+            source = cluster.running.address or "files"
+            raise MigrationError(f"an import of {source} has not ended; --flush starts over, and {HOW_TO_END}")
+        if replays and cluster.running is None:
             keys, libraries = self._content()
             if keys or libraries:
                 raise MigrationError(
                     f"the cluster is not empty (keys: {keys:,}, libraries: {libraries}), and replayed commands could "
                     "change or remove what it has; --flush empties it first"
                 )
-        return layout
+        return cluster
 
     def _warn_of_cluster_mode(self) -> None:
         """Warn that the programs of a standalone server will meet a Redis Cluster. A user without INFO is not told."""
@@ -155,40 +232,100 @@ class Importer:
         return sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
 
     @contextmanager
-    def _loading(self, layout: Layout | None, *, replays: bool, replaces: bool) -> Iterator[Loader | ShardLoader]:
-        started_s = monotonic()
-        incomplete = f"the import is incomplete; repeat it with {'--flush' if replays else '--replace'}"
+    def _loading(self, cluster: _Cluster, job: _Job) -> Iterator[Loader | ShardLoader]:
+        """Prepare the cluster and yield the loader. Afterwards, end the import and fill in the results of ``job``."""
+        started_s, layout = monotonic(), cluster.layout
+        importer = uuid4().hex if job.replays and cluster.has_records else ""
+        holds_deadlines = job.replays and not importer
+        incomplete = f"the import is incomplete; repeat it with {'--flush' if job.replays else '--replace'}"
         with ExitStack() as hold:
             targets = self._hold(layout, hold)
-            if self.flushes:
-                targets[HOME].execute("FLUSHALL")
-                targets[HOME].execute("FUNCTION", "FLUSH")
-            load = partial(Loader, report=self.display.refusal, replaces=replaces, holds_deadlines=replays)
+            evicted_before = self._prepare(cluster, job, targets, importer)
+            load = partial(
+                Loader, report=self.display.refusal, replaces=job.replaces, holds_deadlines=holds_deadlines,
+                importer=importer, level=cluster.level or _level_of(targets[HOME]),
+            )  # fmt: skip
             loaders = {number: load(target) for number, target in targets.items()}
             loader = ShardLoader(loaders, layout.plan.goal) if layout and layout.has_several else loaders[HOME]
+            if job.progress.position and cluster.running is not None:
+                loaders[HOME].recorded, loaders[HOME].refused = job.progress, cluster.running.refused
+                evicted_before = cluster.running.evicted_keys_before
+                if cluster.running.refused:
+                    self.display.say(f"the earlier import has listed {cluster.running.refused:,} items as not imported")
             try:
                 with closing(loader):
                     yield loader
-            except BaseException:
-                self.display.say(incomplete)
-                if replays:
+                job.refused = loader.refused
+                job.evicted = max(0, record.evicted_keys(targets.values()) - evicted_before)
+                if importer:
+                    _end_records(targets, importer)
+            except BaseException as error:
+                if importer:
+                    self._leave(targets, importer, error, can_resume=bool(loaders[HOME].recorded.position))
+                else:
+                    self.display.say(incomplete)
+                if holds_deadlines:
                     with suppress(RedanError):
                         self._release(targets.values())
                 raise
-            if replays:
+            if holds_deadlines:
                 self._release(targets.values())
             try:
                 hold.close()
                 # An unprepared cluster has no hold, and keys may have moved away with their expiry times still held.
-                if layout is None and replays and (later := self._layout(frees_memory=True)) and later.has_several:
+                later = self._cluster(frees_memory=True).layout if layout is None and holds_deadlines else None
+                if later is not None and later.has_several:
                     raise MigrationError("shards were added during the import")
             except (RedanError, MigrationError):
                 self.display.say(incomplete)
                 raise
         self.display.say(
             f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
-            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {loader.refused:,}"
+            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.refused + job.evicted:,}"
         )
+        if job.evicted:
+            self.display.say(
+                f"keys are missing: the cluster has evicted {job.evicted:,} during the import; raise maxmemory, and "
+                "import again"
+            )
+
+    def _prepare(self, cluster: _Cluster, job: _Job, targets: dict[int, Target], importer: str) -> int:
+        """Warn, flush, and begin the record of ``importer``. Return the sum of the eviction counters before that."""
+        states = [record.state_of(target) for target in targets.values()]
+        keeps_keys = not (job.flushes or job.progress.position)
+        if warning := memory_estimate.warning_of(job.needed_bytes, states, keeps_keys=keeps_keys):
+            self.display.say(warning)
+        if importer:
+            for _number, target in sorted(targets.items()):
+                record.begin(target, importer, job.address, job.progress, flushes=job.flushes)
+        elif job.flushes:
+            if cluster.running is not None:
+                _end_records(targets)
+            targets[HOME].execute("FLUSHALL")
+            targets[HOME].execute("FUNCTION", "FLUSH")
+        if job.address and not importer:
+            self.display.say(NO_RECORD)
+        if job.flushes:
+            # A full cluster may have evicted its own keys until now.
+            states = [record.state_of(target) for target in targets.values()]
+        return sum(state.evicted_keys for state in states)
+
+    def _leave(self, targets: dict[int, Target], importer: str, error: BaseException, *, can_resume: bool) -> None:
+        """After a failure, end the record unless a later import can resume from it, and say what to do."""
+        if isinstance(error, RedanError) and error.reason == ImportRefused.reason:
+            return
+        if can_resume and not isinstance(error, (KeyboardInterrupt, CannotResumeError)):
+            self.display.say(
+                f"the import is incomplete, and the cluster stays read-only; repeat it to resume, or {HOW_TO_END}"
+            )
+            return
+        self.display.say("the import is incomplete; repeat it with --flush")
+        try:
+            _end_records(targets, importer)
+        except RequestError:
+            pass  # another import has taken its place
+        except (RedanError, KeyboardInterrupt):
+            self.display.say(f"the cluster still records the import, so keys do not expire; {HOW_TO_END}")
 
     def _hold(self, layout: Layout | None, stack: ExitStack) -> dict[int, Target]:
         """Keep the slots where they are until ``stack`` closes; return a client for each shard."""
@@ -206,6 +343,17 @@ class Importer:
         except BaseException:
             self.display.say("imported keys do not expire until you run `redan import --release-deadlines`")
             raise
+
+
+def _level_of(target: Target) -> int:
+    """Return the feature level of an earlier version that was full when it was first asked."""
+    return int(target.call("ImportKeys", pb.ImportKeysRequest()).feature_level)
+
+
+def _end_records(targets: dict[int, Target], importer: str = "") -> None:
+    # Shard 0 comes last: its record keeps the slots from moving, and is the one that the next import looks at.
+    for _number, target in sorted(targets.items(), reverse=True):
+        record.end(target, importer)
 
 
 @contextmanager
@@ -234,3 +382,6 @@ def _switch_on_signal(follower: Follower) -> None:
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, switch)
+    # A lost terminal is no decision to give up, so it leaves the import to be resumed.
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)

@@ -1,8 +1,10 @@
 """Sends imported data to the cluster in batches, and counts the results.
 
 Guarantees: each batch has a request id, so it is applied once even if it is retried after a failover. Batches of keys
-are sent concurrently. Pieces and commands run in order, and commands run after all keys that precede them.
-Leaves to the caller: calling ``flush`` after the last part, and ``release_deadlines`` if expiry times are held.
+are sent concurrently. Pieces and commands run in order. Commands run after all keys that precede them, and before
+all that follow. The cluster's record has a position only while it has exactly what was added before that ``reach``.
+Leaves to the caller: calling ``flush`` after the last part, and between two versions of one key. Beginning and ending
+the record (migration/record), or below feature level 5 calling ``release_deadlines`` if expiry times are held.
 """
 
 from __future__ import annotations
@@ -11,8 +13,11 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
+from itertools import chain, groupby
+from operator import itemgetter
 from time import time_ns
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from uuid import uuid4
 
 from kvservice import errors
@@ -21,18 +26,27 @@ from kvservice.commands.scripting.shebang import library_name
 from kvservice.keyspace.slots import SLOTS
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
-from kvservice.migration.rewriting import rewritten
+from kvservice.migration.record import Progress
+from kvservice.migration.rewriting import is_unchanged, rewritten
 from kvservice.migration.target import Target
+from kvservice.protocol.encoding import encode_commands
 from kvservice.rdb.file import FUNCTIONS, head_at, keys_in
 from kvservice.rdb.strings import encoded_string
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
 from replication.feature_level import LEVEL_3
 
+__all__ = ["Loader", "Progress", "release_deadlines"]
+
 IN_FLIGHT_MAX: Final = 3
 """One batch is being applied, one is being written to disk, and one is on the network."""
 BATCH_COMMANDS: Final = 1000
 """About 20 ms of a node's time."""
+PACKED_COMMANDS: Final = 5000
+"""The same for an import with a record, whose simple commands are checked and run together."""
+COMMANDS_BYTES: Final = 512 * 1024
+DATABASE_OF, ARGS_OF = itemgetter(0), itemgetter(1)
+NOWHERE: Final = Progress("", "")
 NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
 """A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms."""
 NOT_UPGRADED: Final = (
@@ -41,25 +55,22 @@ NOT_UPGRADED: Final = (
 )
 
 
-class Progress(NamedTuple):
-    """How much of a server the cluster has. Only the follower that wrote the two texts knows what they mean."""
-
-    source_id: str
-    position: str
-    """Empty until the first copy is complete."""
-
-
 class Loader:
     """Loads the data of one import. Its methods raise RedanError if the cluster stops accepting data."""
 
     def __init__(
-        self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, holds_deadlines: bool
-    ) -> None:
-        self._is_upgraded = target.call("ImportKeys", pb.ImportKeysRequest()).feature_level >= LEVEL_3
+        self, target: Target, report: Callable[[Refusal], None], *, level: int, replaces: bool, holds_deadlines: bool,
+        importer: str = "",
+    ) -> None:  # fmt: skip
+        # importer: the id in the cluster's record; empty if the import has no record.
+        self._is_upgraded = level >= LEVEL_3
         self._target = target
         self._report = report
         self._replaces = replaces
-        self._options: dict[str, Any] = {"replace": replaces, "hold_deadlines": holds_deadlines}
+        self._holds_deadlines = holds_deadlines
+        self._importer = importer
+        self._options: dict[str, Any] = {"replace": replaces, "hold_deadlines": holds_deadlines, "importer": importer}
+        self._batch_commands = PACKED_COMMANDS if importer else BATCH_COMMANDS
         self._threads = ThreadPoolExecutor(IN_FLIGHT_MAX)
         self._in_flight: deque[tuple[Keys, Future[Any]]] = deque()
         self._open: dict[int, Keys] = {}
@@ -67,11 +78,20 @@ class Loader:
         self._writes: list[Write] = []
         self._write_bytes = 0
         self._skips_pieces = False
-        self._progress: Progress | None = None
+        self._progress = NOWHERE
+        """Where the cluster is once it has all that was added."""
+        self.recorded = NOWHERE
+        """What the cluster's record holds."""
         self.keys = self.libraries = self.commands = self.expired = self.refused = 0
 
     def add(self, part: Part | list[Write]) -> None:
         """Send a part of an RDB file or a transaction, now or with a later batch."""
+        if isinstance(part, list):
+            self._add_writes(part)
+            return
+        if self._writes:
+            self.flush()
+        self._progress = NOWHERE
         match part:
             case Keys(is_newer=True) if not self._is_upgraded:
                 self._refuse(Refusal(part.database, head_at(part.records, 0)[0][2], NOT_UPGRADED))
@@ -88,8 +108,6 @@ class Loader:
                 self._load(part.source)
             case Refusal():
                 self._refuse(part)
-            case _:
-                self._add_writes(part)
 
     def reach(self, progress: Progress) -> None:
         """Note that the cluster will be at ``progress`` once it has all that was added."""
@@ -102,8 +120,11 @@ class Loader:
         while self._in_flight:
             self._await_keys()
         writes, self._writes, self._write_bytes = self._writes, [], 0
-        for first in range(0, len(writes), BATCH_COMMANDS):
-            self._replay(writes[first : first + BATCH_COMMANDS])
+        while len(writes) > self._batch_commands:
+            self._replay(writes[: self._batch_commands], NOWHERE)
+            del writes[: self._batch_commands]
+        if writes or (self._importer and self._progress not in (NOWHERE, self.recorded)):
+            self._replay(writes, self._progress)
 
     def close(self) -> None:
         """Wait for the batches in flight, and send no more."""
@@ -141,6 +162,7 @@ class Loader:
         request = pb.ImportKeysRequest(
             database=keys.database, records=keys.records, request_id=uuid4().hex, **self._options
         )
+        self.recorded = NOWHERE
         self._in_flight.append((keys, self._threads.submit(self._target.call, "ImportKeys", request)))
 
     def _await_keys(self) -> None:
@@ -160,6 +182,7 @@ class Loader:
             database=piece.database, record=piece.record, first=piece.is_first, last=piece.is_last,
             request_id=uuid4().hex, **self._options,
         )  # fmt: skip
+        self.recorded = NOWHERE
         try:
             self._skips_pieces = self._count(self._target.call("ImportPiece", request)) > 0
         except RedanError as error:
@@ -185,36 +208,68 @@ class Loader:
     # -- commands -----------------------------------------------------------------------------------------------------
 
     def _add_writes(self, writes: list[Write]) -> None:
-        if len(self._writes) + len(writes) > BATCH_COMMANDS or self._write_bytes > BATCH_BYTES:
+        if not writes:
+            return
+        if len(self._writes) + len(writes) > self._batch_commands or self._write_bytes > COMMANDS_BYTES:
             self.flush()
-        now_ms = time_ns() // 1_000_000
-        for database, args in writes:
-            self._writes += [Write(database, each) for each in rewritten(args, now_ms, is_upgraded=self._is_upgraded)]
-            self._write_bytes += sum(map(len, args))
+        self._progress = NOWHERE
+        commands = [*map(ARGS_OF, writes)]
+        self._write_bytes += sum(map(len, chain.from_iterable(commands)))
+        if self._importer and all(map(is_unchanged, commands)):
+            self._writes += writes
+            return
+        rewrite = partial(
+            rewritten,
+            now_ms=time_ns() // 1_000_000,
+            is_upgraded=self._is_upgraded,
+            holds_deadlines=self._holds_deadlines,
+        )
+        for write in writes:
+            if self._importer and is_unchanged(write.args):
+                self._writes.append(write)
+            else:
+                self._writes += [Write(write.database, each) for each in rewrite(write.args)]
 
-    def _replay(self, writes: list[Write]) -> None:
-        response = self._run(writes)
+    def _replay(self, writes: list[Write], progress: Progress) -> None:
+        response = self._run(writes, progress)
         self.commands += len(writes) - response.failed
         for refusal in response.refusals:
             self._refuse(refusal)
 
-    def _run(self, writes: list[Write]) -> pb.ReplayResponse:
-        """Run commands and return those that failed. A batch refused as a whole is split in half and retried."""
-        request = pb.ReplayRequest(request_id=uuid4().hex)
-        for database, args in writes:
-            request.commands.add(database=database, args=args)
+    def _send(self, writes: list[Write], progress: Progress, refused: int) -> pb.ReplayResponse:
+        if not self._importer:
+            replay = pb.ReplayRequest(request_id=uuid4().hex)
+            for database, args in writes:
+                replay.commands.add(database=database, args=args)
+            response = self._target.call("Replay", replay)
+        else:
+            request = pb.ApplyCommandsRequest(
+                importer=self._importer, progress=progress.message, refused=refused, request_id=uuid4().hex
+            )
+            for database, alike in groupby(writes, DATABASE_OF):
+                request.commands.add(database=database, resp=encode_commands([*map(ARGS_OF, alike)]))
+            response = self._target.call("ApplyCommands", request)
+            self.recorded = progress
+        # Earlier versions do not count the failures.
+        return pb.ReplayResponse(refusals=response.refusals, failed=response.failed or len(response.refusals))
+
+    def _run(self, writes: list[Write], progress: Progress = NOWHERE, failed: int = 0) -> pb.ReplayResponse:
+        """Run commands and return those that failed. A batch refused as a whole is split in half and retried.
+
+        ``failed``: how many commands of its earlier halves have failed, which ``refused`` does not include yet.
+        """
         try:
-            response: pb.ReplayResponse = self._target.call("Replay", request)
+            return self._send(writes, progress, self.refused + failed)
         except RedanError as error:
             # An earlier attempt has run the batch. Its command was another one if `shard prepare` came in between.
             if error.reason in ("REPLY_NOT_KEPT", "REQUEST_ID_REUSED"):
                 return pb.ReplayResponse()
+            if not writes:
+                raise
             reason = _reason_of(error)
-        else:
-            response.failed = response.failed or len(response.refusals)  # earlier versions do not count
-            return response
         if half := len(writes) // 2:
-            first, second = self._run(writes[:half]), self._run(writes[half:])
+            first = self._run(writes[:half], NOWHERE, failed)
+            second = self._run(writes[half:], progress, failed + first.failed)
             return pb.ReplayResponse(refusals=[*first.refusals, *second.refusals], failed=first.failed + second.failed)
         [(database, args)] = writes
         name = args[0].decode("utf-8", "replace")

@@ -1,8 +1,7 @@
 """Replicates a running Redis by acting as its replica: first its RDB snapshot, then every write until the cutover.
 
-Once the cutover (the "switch") is requested, the source's INFO is polled every second. It is complete when two polls
-show the same change count and the cluster has the stream up to the offset of the first. Expiring keys do not count as
-changes, so they do not delay it.
+The source's INFO is polled every second, for the lag and for the end of the cutover (migration/switch). A later import
+resumes with PSYNC at the offset in the cluster's record.
 
 Guarantees: the offset acknowledged to the source is durable in the cluster, so WAIT on the source can be trusted. After
 a broken connection, the stream resumes after the last complete transaction, or the import fails. A FAILOVER of
@@ -17,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from math import inf
+from ssl import SSLWantReadError
 from tempfile import gettempdir
 from time import monotonic, sleep
 from typing import BinaryIO, Final
@@ -24,16 +24,24 @@ from typing import BinaryIO, Final
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
-from kvservice.migration.errors import MigrationError, TruncatedError
+from kvservice.migration.errors import CannotResumeError, MigrationError, TruncatedError
 from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Part, RdbReader
 from kvservice.migration.source import Link, Source
+from kvservice.migration.switch import Switch
 from kvservice.rdb.file import fixed
 
 SILENCE_SECONDS_MAX: Final = 60.0
 """Redis's repl-timeout. A primary sends a PING every 10 seconds."""
 POLL_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 1.0
+BATCH_SECONDS, GATHER_SECONDS = 0.05, 0.01
+"""A batch costs as much as some hundred commands, so the stream is gathered for this long, looking this often."""
+UNRECORDED_BYTES_MAX: Final = 8 * 1024
+"""Of pings and messages without a write between them. Recording each would keep an idle cluster writing, and would put
+the record beyond the last offset that a promoted replica has. This is half of the smallest backlog."""
+POSITION: Final = re.compile(r"(\d+) (\d+)((?: \S+)*)")
+"""The offset, the selected database, and ``Switch.seen``."""
 FULL_SYNC: Final = re.compile(r"FULLRESYNC (\w+) (\d+)")
 RDB_START: Final = re.compile(r"\$(?:(\d+)|EOF:(\w{40}))")
 """The RDB transfer starts with its length or, if it is diskless, with the marker that will end it."""
@@ -55,9 +63,9 @@ class Replica:
         self._source_offset = inf
         """The source's replication offset at the last INFO poll."""
         self._received_s = self._polled_s = 0.0
-        self._changes: tuple[str | None, ...] = ()
-        """The source's change count at the last INFO poll during the cutover."""
-        self._has_caught_up = self._has_warned = self._is_done = self._has_named_failover = False
+        self._reached_offset = 0
+        self._switch = Switch(source, display)
+        self._is_done = self._has_seen_request = self._has_named_failover = False
         self._has_real_replica = False
         self.is_of_cluster = False
         self.is_switching = False
@@ -69,11 +77,13 @@ class Replica:
 
     @property
     def progress(self) -> Progress:
-        """The replication id, and the offset and the selected database after all that was given to the loader."""
-        return Progress(self._replication_id, f"{self._offset} {self._commands.database}")
+        """The replication id, and the position after all that was given to the loader."""
+        return Progress(
+            self._replication_id, " ".join([f"{self._offset} {self._commands.database}", *self._switch.seen])
+        )
 
     def begin(self, recorded: Progress | None) -> bool:
-        """Request a full synchronization from the source."""
+        """Ask the source to continue at the recorded offset, or else for a full synchronization."""
         fields = self._source.info()
         if "redan_version" in fields:
             raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
@@ -83,8 +93,18 @@ class Replica:
                 if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
                     raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
         self._watch_failover(fields)
-        self._display.say(f"waiting for the snapshot of {self._source}")
-        answer = FULL_SYNC.match(self._psync("?", -1))
+        self._switch.note(fields)
+        if recorded is not None and (position := POSITION.fullmatch(recorded.position)):
+            word, _, new_id = (reply := self._psync(recorded.source_id, int(position[1]) + 1)).partition(" ")
+            if word == "CONTINUE":
+                self._replication_id = new_id or recorded.source_id
+                self._offset, self._commands.database = int(position[1]), int(position[2])
+                self._switch.recall(position[3].split())
+                return True
+        else:
+            self._display.say(f"waiting for the snapshot of {self._source}")
+            reply = self._psync("?", -1)
+        answer = FULL_SYNC.match(reply)
         if answer is None:
             raise MigrationError("it does not answer PSYNC as Redis does")
         self._replication_id, self._offset = answer[1], int(answer[2])
@@ -159,14 +179,21 @@ class Replica:
                 for writes in self._commands.transactions(buffer):
                     loader.add(writes)
                     self._offset = origin + buffer.offset
+                    if writes or self._offset - self._reached_offset > UNRECORDED_BYTES_MAX:
+                        self._reach(loader)
             if self._is_done:
                 return
             self._reconnect()
 
+    def _reach(self, loader: Loader) -> None:
+        self._reached_offset = self._offset
+        loader.reach(self.progress)
+
     def _receive(self, loader: Loader, size: int) -> bytes:
         """Apply the commands read so far, then wait for more. Return b"" after the cutover or a disconnect."""
-        loader.flush()
+        due_s = monotonic() + BATCH_SECONDS
         while True:
+            loader.flush()
             self._poll_if_due(loader)
             if self._is_done:
                 return b""
@@ -180,13 +207,33 @@ class Replica:
                     return b""
             else:
                 self._received_s = monotonic()
-                return received
+                return received and received + self._gather(size - len(received), due_s)
+
+    def _gather(self, size: int, due_s: float) -> bytes:
+        """Return up to ``size`` further bytes that arrive until ``due_s``. The next read reports any error."""
+        parts: list[bytes] = []
+        self._link.socket.settimeout(0)
+        with suppress(OSError):
+            while size > 0:
+                try:
+                    parts.append(self._link.socket.recv(size))
+                except (BlockingIOError, SSLWantReadError):
+                    if monotonic() >= due_s:
+                        break
+                    sleep(GATHER_SECONDS)
+                else:
+                    size = size - len(parts[-1]) if parts[-1] else 0
+        self._link.socket.settimeout(POLL_SECONDS)
+        return b"".join(parts)
 
     def _poll_if_due(self, loader: Loader) -> None:
         """Once a second, show the replication lag and check whether the cutover is complete."""
-        if monotonic() - self._polled_s < QUIET_SECONDS:
-            return
         is_switching = self.is_switching
+        # The clients are down from the request on, so its first poll does not wait.
+        is_new = is_switching and not self._has_seen_request
+        if monotonic() - self._polled_s < QUIET_SECONDS and not is_new:
+            return
+        self._has_seen_request = is_switching
         try:
             fields = self._source.info()
         except (OSError, MigrationError) as error:
@@ -204,11 +251,14 @@ class Replica:
         # Under load the lag is never zero, so compare with the source's offset at the previous poll.
         has_caught_up = self._offset >= min(source_offset, self._source_offset)
         self._source_offset = source_offset
-        if has_caught_up and not self._has_caught_up:
-            self._has_caught_up = True
-            self._display.say("in sync; to switch, stop all writes to the source and press Ctrl-C (or send SIGTERM)")
-        if is_switching:
-            self._switch(fields, has_caught_up=has_caught_up)
+        if has_caught_up:
+            self._switch.announce()
+        if self._commands.has_seen_sentinel:
+            self._switch.note_sentinel()
+        seen = self._switch.seen
+        self._is_done = self._switch.poll(fields, is_switching=is_switching, has_caught_up=has_caught_up)
+        if self._switch.seen != seen:
+            self._reach(loader)
 
     def _watch_failover(self, fields: dict[str, str]) -> None:
         """Abort a FAILOVER that has chosen the import: the source would refuse writes forever."""
@@ -225,19 +275,6 @@ class Replica:
                 self._display.say("FAILOVER on the source chose this import; it takes no writes until FAILOVER ABORT")
             self._has_named_failover = True
 
-    def _switch(self, fields: dict[str, str], *, has_caught_up: bool) -> None:
-        if fields.get("master_link_status") == "down":
-            raise MigrationError("it is a replica without a link to its primary, so writes may be missing")
-        changes = tuple(map(fields.get, ("rdb_changes_since_last_save", "rdb_last_save_time")))
-        if not self._changes:
-            self._display.say("switching: waiting for one second without writes; press Ctrl-C again to give up")
-        elif changes == self._changes:
-            self._is_done = has_caught_up
-        elif not self._has_warned:
-            self._has_warned = True
-            self._display.say("the source still takes writes; following it until they stop")
-        self._changes = changes
-
     def _reconnect(self) -> None:
         self._display.say(f"lost the connection to {self._source}; trying again for {SILENCE_SECONDS_MAX:.0f} s")
         deadline_s = monotonic() + SILENCE_SECONDS_MAX
@@ -252,6 +289,6 @@ class Replica:
                 if monotonic() > deadline_s:
                     raise MigrationError(f"it is gone, so its last writes may be missing: {error}") from None
         if answer != "CONTINUE":
-            raise MigrationError("it no longer has the writes that were missed; raise its repl-backlog-size")
+            raise CannotResumeError("it no longer has the writes that were missed; raise its repl-backlog-size")
         self._replication_id = new_id or self._replication_id
         self._display.say("connected again; no write was missed")

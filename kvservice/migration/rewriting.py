@@ -1,16 +1,16 @@
 """Rewrites commands from a Redis AOF or replication stream for replay on Redan.
 
-Every expiry time becomes absolute and held (commands/internal/held_deadlines). Redis propagates a command only if it
-changed something, so conditions on the old expiry time or value are dropped. Redis 6 replicates relative times, which
-count from their arrival here, as on its own replicas. A newer command becomes commands of Redis 7.2 where those do the
-same, so that a cluster below feature level 3 takes it too.
+Every expiry time becomes absolute and, below feature level 5, held (commands/internal/held_deadlines). Redis propagates
+a command only if it changed something, so conditions on the old expiry time or value are dropped. Redis 6 replicates
+relative times, which count from their arrival here, as on its own replicas. A newer command becomes commands of Redis
+7.2 where those do the same, so that a cluster below feature level 3 takes it too.
 Guarantees: a malformed command is left unchanged, so the cluster refuses it with its usual error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored
 from kvservice.commands.internal.held_deadlines import held, held_field, hold_fields
@@ -34,11 +34,26 @@ COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 """Options of SET in Valkey 8.1 and Redis 8.4, each with one argument."""
 
 
-def rewritten(args: Command, now_ms: int, *, is_upgraded: bool = True) -> list[Command]:
+class Times(NamedTuple):
+    """How expiry times are rewritten."""
+
+    now_ms: int
+    are_held: bool
+
+
+def is_unchanged(args: Command) -> bool:
+    """Return whether a command is known to need no rewriting, unless expiry times are held. Hot path."""
+    name = args[0]
+    if name == b"SET":
+        return len(args) == 3 or (len(args) == 5 and args[3] == b"PXAT")
+    return name not in _REWRITES or (name == b"PEXPIREAT" and len(args) == 3)
+
+
+def rewritten(args: Command, now_ms: int, *, is_upgraded: bool = True, holds_deadlines: bool = False) -> list[Command]:
     """Return the commands to replay for one whose name is in upper case. ``is_upgraded``: feature level 3 or more."""
     rewrite = _REWRITES.get(args[0])
     try:
-        commands = [args] if rewrite is None else rewrite(args, now_ms)
+        commands = [args] if rewrite is None else rewrite(args, Times(now_ms, holds_deadlines))
     except (IndexError, ValueError, RequestError):
         return [args]
     if not is_upgraded and commands and commands[0][:4:2] == [b"HSETEX", b"KEEPTTL"]:
@@ -47,49 +62,51 @@ def rewritten(args: Command, now_ms: int, *, is_upgraded: bool = True) -> list[C
     return commands
 
 
-def _time_ms(word: bytes, time: bytes, now_ms: int) -> int:
+def _time_ms(word: bytes, time: bytes, times: Times) -> int:
     unit_ms, is_relative = TIMES[word]
-    return int(time) * unit_ms + now_ms * is_relative
+    return int(time) * unit_ms + times.now_ms * is_relative
 
 
-def _expiry_time(word: bytes, time: bytes, now_ms: int) -> bytes:
-    return b"%d" % held(_time_ms(word, time, now_ms))
+def _expiry_time(word: bytes, time: bytes, times: Times) -> bytes:
+    time_ms = _time_ms(word, time, times)
+    return b"%d" % (held(time_ms) if times.are_held else max(1, time_ms))
 
 
-def _deadline(word: bytes, time: bytes, now_ms: int) -> bytes:
+def _deadline(word: bytes, time: bytes, times: Times) -> bytes:
     # Valkey accepts later deadlines than Redis and Redan.
-    return b"%d" % min(held_field(_time_ms(word, time, now_ms)), DEADLINE_MAX_MS)
+    time_ms = _time_ms(word, time, times)
+    return b"%d" % min(held_field(time_ms) if times.are_held else max(1, time_ms), DEADLINE_MAX_MS)
 
 
 # -- keys and strings --------------------------------------------------------------------------------------------------
 
 
-def _expire(args: Command, now_ms: int) -> list[Command]:
-    return [[b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], now_ms)]]
+def _expire(args: Command, times: Times) -> list[Command]:
+    return [[b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], times)]]
 
 
-def _setex(args: Command, now_ms: int) -> list[Command]:
-    return [[b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], now_ms)]]
+def _setex(args: Command, times: Times) -> list[Command]:
+    return [[b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], times)]]
 
 
-def _set(args: Command, now_ms: int) -> list[Command]:
-    return [args[:3] + _set_options(args[3:], now_ms)]
+def _set(args: Command, times: Times) -> list[Command]:
+    return [args[:3] + _set_options(args[3:], times)]
 
 
-def _msetex(args: Command, now_ms: int) -> list[Command]:
+def _msetex(args: Command, times: Times) -> list[Command]:
     end = 2 + 2 * int(args[1])
     if not 2 < end <= len(args):
         raise ValueError
-    options = [word for word in _set_options(args[end:], now_ms) if word not in (b"NX", b"XX")]
+    options = [word for word in _set_options(args[end:], times) if word not in (b"NX", b"XX")]
     return [[b"SET", args[at], args[at + 1], *options] for at in range(2, end, 2)]
 
 
-def _set_options(words: list[bytes], now_ms: int) -> list[bytes]:
+def _set_options(words: list[bytes], times: Times) -> list[bytes]:
     kept: list[bytes] = []
     options = iter(words)
     for word in map(bytes.upper, options):
         if word in TIMES:
-            kept += (b"PXAT", _expiry_time(word, next(options, b""), now_ms))
+            kept += (b"PXAT", _expiry_time(word, next(options, b""), times))
         elif word in COMPARISONS:
             next(options, b"")
         elif word != b"GET":
@@ -97,7 +114,7 @@ def _set_options(words: list[bytes], now_ms: int) -> list[bytes]:
     return kept
 
 
-def _delete(args: Command, _now_ms: int) -> list[Command]:
+def _delete(args: Command, _times: Times) -> list[Command]:
     return [[b"DEL", args[1]]]
 
 
@@ -113,26 +130,26 @@ def _options_and_fields(args: Command, first: int, width: int) -> tuple[list[byt
     return [word.upper() for word in args[first:at] + args[end:]], args[at + 2 : end]
 
 
-def _hexpire(args: Command, now_ms: int) -> list[Command]:
+def _hexpire(args: Command, times: Times) -> list[Command]:
     condition, names = _options_and_fields(args, 3, 1)
     # Valkey and Redis 7.4 also name the fields that did not meet the condition. A single field has met it.
     if len(names) == 1:
         condition = []
-    deadline = _deadline(args[0], args[2], now_ms)
+    deadline = _deadline(args[0], args[2], times)
     return [[b"HPEXPIREAT", args[1], deadline, *condition, b"FIELDS", b"%d" % len(names), *names]]
 
 
-def _hsetex(args: Command, now_ms: int) -> list[Command]:
+def _hsetex(args: Command, times: Times) -> list[Command]:
     options, pairs = _options_and_fields(args, 2, 2)
     expiry = [word for word in options if word not in (b"NX", b"XX", b"FNX", b"FXX")]
     if not expiry:
         return [[b"HSET", args[1], *pairs]]
     if expiry[0] in TIMES:
-        expiry[:2] = b"PXAT", _deadline(expiry[0], expiry[1], now_ms)
+        expiry[:2] = b"PXAT", _deadline(expiry[0], expiry[1], times)
     return [[b"HSETEX", args[1], *expiry, b"FIELDS", b"%d" % (len(pairs) // 2), *pairs]]
 
 
-def _hgetdel(args: Command, _now_ms: int) -> list[Command]:
+def _hgetdel(args: Command, _times: Times) -> list[Command]:
     return [[b"HDEL", args[1], *_options_and_fields(args, 2, 1)[1]]]
 
 
@@ -173,12 +190,12 @@ class _StreamOptions:
         """The id and the fields of an XADD."""
 
 
-def _xtrim(args: Command, _now_ms: int) -> list[Command]:
+def _xtrim(args: Command, _times: Times) -> list[Command]:
     options = _StreamOptions(args)
     return [[*args[:2], *options.trimming, *options.policy, *options.rest]]
 
 
-def _xadd(args: Command, _now_ms: int) -> list[Command]:
+def _xadd(args: Command, _times: Times) -> list[Command]:
     options = _StreamOptions(args)
     if not options.idempotence:
         return [[*args[:2], *options.creation, *options.trimming, *options.policy, *options.rest]]
@@ -196,24 +213,24 @@ def _xadd(args: Command, _now_ms: int) -> list[Command]:
 # -- payloads ----------------------------------------------------------------------------------------------------------
 
 
-def _restore(args: Command, now_ms: int) -> list[Command]:
+def _restore(args: Command, times: Times) -> list[Command]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
-    expiry_time = _expiry_time(word, args[2], now_ms) if int(args[2]) else b"0"
-    payload = _with_held_fields(args[3]) if args[3][0] in expiring_hashes.TYPES else _with_our_version(args[3])
+    expiry_time = _expiry_time(word, args[2], times) if int(args[2]) else b"0"
+    payload = _with_our_fields(args[3], times) if args[3][0] in expiring_hashes.TYPES else _with_our_version(args[3])
     return [[b"RESTORE", args[1], expiry_time, payload, b"ABSTTL", *options]]
 
 
-def _function(args: Command, _now_ms: int) -> list[Command]:
+def _function(args: Command, _times: Times) -> list[Command]:
     if args[1].upper() == b"LOAD" and len(args) == 3:
         # It has succeeded in Redis. Here the file of another primary may have brought the library already.
         return [[*args[:2], b"REPLACE", args[2]]]
     return [[*args[:2], _with_our_version(args[2]), *args[3:]] if args[1].upper() == b"RESTORE" else args]
 
 
-def _with_held_fields(payload: bytes) -> bytes:
+def _with_our_fields(payload: bytes, times: Times) -> bytes:
     value = restored(payload, _LIMITS)
-    if isinstance(value, ExpiringHash):
+    if times.are_held and isinstance(value, ExpiringHash):
         hold_fields(value)
     return dumped(value, _LIMITS)
 
@@ -224,7 +241,7 @@ def _with_our_version(payload: bytes) -> bytes:
 
 
 _LIMITS: Final = EncodingLimits({})
-_REWRITES: Final[dict[bytes, Callable[[Command, int], list[Command]]]] = {
+_REWRITES: Final[dict[bytes, Callable[[Command, Times], list[Command]]]] = {
     **dict.fromkeys((b"EXPIRE", b"PEXPIRE", b"EXPIREAT", b"PEXPIREAT"), _expire),
     **dict.fromkeys((b"HEXPIRE", b"HPEXPIRE", b"HEXPIREAT", b"HPEXPIREAT"), _hexpire),
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),

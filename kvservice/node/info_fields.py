@@ -263,7 +263,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_expired_keys_total", "Keys removed because they had expired."),
         Figure("", lambda r: r.expired_keys_stored,
                "redan_expiry_pending_keys", "Keys that have expired and are not removed yet; an estimate."),
-        Figure("", lambda r: sum(each.expiring_hashes.below(float(r.now_ms), equal=True) for each in r.databases),
+        Figure("", lambda r: sum(db.expiring_hashes.below(db.clock.due_by(r.now_ms), equal=True) for db in r.databases),
                "redan_expiry_pending_hashes", "Hashes with fields that have expired and are not removed yet."),
         Figure("expired_stale_perc", lambda r: r.stale_percentage),
         Figure("expired_time_cap_reached_count", lambda r: r.stats.expire_cuts),

@@ -140,7 +140,7 @@ class Reading:
     @cached_property
     def expired_keys_stored(self) -> int:
         """An estimate of the keys that have expired and are not removed yet."""
-        return sum(database.expiry.count_due(self.now_ms) for database in self.databases)
+        return sum(database.expiry.count_due(database.clock.due_by(self.now_ms)) for database in self.databases)
 
     # -- once for each label -----------------------------------------------------------------------------------------
 

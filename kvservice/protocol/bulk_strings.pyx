@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Compiled RESP for arrays of strings, ten times as fast as Python. Encoding dominates a long LRANGE or XRANGE.
 
-The Python fallbacks are in encoding.py, parser.py (``one_command``), reply_size.py (``measured``) and reply_codec.py
-(``is_native``).
+The Python fallbacks are in encoding.py, parser.py (``one_command``), payload.py (``leading_commands``), reply_size.py
+(``measured``) and reply_codec.py (``is_native``).
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -174,31 +174,55 @@ cdef inline const char *read_header(const char *at, const char *end, char mark, 
     return at + 2
 
 
-def one_command(chunk):
-    """Return the arguments of a chunk that is exactly one command in canonical form, and None for anything else."""
-    if not PyBytes_CheckExact(chunk):
-        return None
-    cdef const char *end = PyBytes_AS_STRING(chunk) + PyBytes_GET_SIZE(chunk)
+cdef const char *end_of_command(const char *at, const char *end) noexcept:
+    """Return where a command in canonical form ends; NULL if it is incomplete, or anything else."""
     cdef Py_ssize_t count = 0, size = 0, _position
-    cdef const char *first = read_header(PyBytes_AS_STRING(chunk), end, c"*", &count)
-    cdef const char *at = first
-    if first == NULL or not count:
-        return None
-    # Nothing is allocated until the whole chunk is checked.
+    at = read_header(at, end, c"*", &count)
+    if at == NULL or not count:
+        return NULL
     for _position in range(count):
         at = read_header(at, end, c"$", &size)
         if at == NULL or end - at < size + 2 or at[size] != c"\r" or at[size + 1] != c"\n":
-            return None
+            return NULL
         at += size + 2
-    if at != end:
-        return None
+    return at
+
+
+cdef list arguments_at(const char *at, const char *end):
+    """Return the arguments of a command that ``end_of_command`` has accepted."""
+    cdef Py_ssize_t count = 0, size = 0, _position
     cdef list args = []
-    at = first
+    at = read_header(at, end, c"*", &count)
     for _position in range(count):
         at = read_header(at, end, c"$", &size)
         args.append(PyBytes_FromStringAndSize(at, size))
         at += size + 2
     return args
+
+
+def one_command(chunk):
+    """Return the arguments of a chunk that is exactly one command in canonical form, and None for anything else."""
+    if not PyBytes_CheckExact(chunk):
+        return None
+    cdef const char *first = PyBytes_AS_STRING(chunk)
+    cdef const char *end = first + PyBytes_GET_SIZE(chunk)
+    return arguments_at(first, end) if end_of_command(first, end) == end else None
+
+
+def leading_commands(bytes content not None, Py_ssize_t start, Py_ssize_t stop):
+    """Return the whole commands in canonical form with which ``content[start:stop]`` begins, and where they end."""
+    if not 0 <= start <= min(stop, len(content)):
+        raise IndexError(start)
+    cdef const char *first = PyBytes_AS_STRING(content)
+    cdef const char *at = first + start
+    cdef const char *end = first + min(stop, len(content))
+    cdef const char *after = end_of_command(at, end)
+    cdef list commands = []
+    while after != NULL:
+        commands.append(arguments_at(at, end))
+        at = after
+        after = end_of_command(at, end)
+    return commands, at - first
 
 
 cdef bint are_native(object items, int depth) noexcept:

@@ -253,6 +253,8 @@ class CommandSpec:
     """The most arguments, counting the name, with which it takes the fast path."""
     is_write: bool = field(init=False)
     is_data: bool = field(init=False)
+    changes_data: bool = field(init=False)
+    """Whether it changes keys or libraries for a client, which a replica of Redis would refuse. Not for wrappers."""
     takes_fast_path: bool = field(init=False)
     """True for a data command that is never long, and has no subcommands and no check before it is proposed."""
     needs_leader: bool = field(init=False)
@@ -284,6 +286,9 @@ class CommandSpec:
         )
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", self.is_data and "denyoom" in self.flags)
+        is_of_client = not self.name.startswith("redan.") or bool(self.counts_as and self.counts_as.changes_data)
+        is_import = self.checked_as is not None and self.deny_oom
+        fixed(self, "changes_data", self.is_data and "write" in self.flags and (is_of_client or is_import))
         fixed(self, "is_quick", "fast" in self.flags if self.quick is None else self.quick)
 
     def keys_of(self, args: Args) -> Sequence[bytes]:

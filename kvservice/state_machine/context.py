@@ -40,6 +40,7 @@ class Context:
         "_random_sources",
         "applying",
         "call",
+        "call_alike",
         "call_all",
         "clock",
         "databases",
@@ -76,6 +77,8 @@ class Context:
         Errors are counted as if a client had sent the command."""
         self.call_all: Callable[[list[Args]], list[Reply]] = _no_machine
         """Runs known commands in order, as ``call`` does; SELECT applies to the commands after it."""
+        self.call_alike: Callable[[CommandSpec, list[Args]], list[Reply]] = _no_machine
+        """Does what ``call`` does for many valid commands of one name."""
         self.delegate: Callable[[CommandSpec, Args], Reply] = _no_machine
         """Runs a command on behalf of the command that wraps it: an exception propagates to the wrapper."""
         self.tables = tables = StateTables()

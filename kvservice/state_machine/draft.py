@@ -25,7 +25,7 @@ from copy import copy
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvservice.errors import RequestError
+from kvservice.errors import ReadOnly, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import KeyWatches, Watchers
 from kvservice.keyspace.pausing import each
@@ -40,6 +40,7 @@ from kvservice.state_machine.digest import hash_of_reply
 from kvservice.state_machine.journal import Journal
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.registry import StateTable, StateTables, Table
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
@@ -256,6 +257,8 @@ class Draft:
 
     def write(self, spec: CommandSpec, args: Args, size_bytes: int = 0) -> Reply:
         """Run a write and log it, unless it fails; hot. ``size_bytes``: the length of its arguments, if known."""
+        if self._machine.imports.is_read_only and self.is_refused(spec):
+            return ErrorReply(ReadOnly())
         context = self.context
         db = context.db
         if (save := self._savers.get(spec)) is not None:
@@ -266,6 +269,15 @@ class Draft:
         else:
             reply, is_journaled = self._write_any(db, spec, args)
         return self._after_write(db, args, size_bytes, reply, is_journaled)
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether an import follows a server, so that ``write`` has to check each command."""
+        return self._machine.imports.is_read_only
+
+    def is_refused(self, spec: CommandSpec) -> bool:
+        """Return whether a command gets READONLY (state_machine/read_only)."""
+        return spec.changes_data and self._tables.of(ImportTable).refuses_writes
 
     def _after_write(self, db: Database, args: Args, size_bytes: int, reply: Reply, is_journaled: bool) -> Reply:
         context = self.context

@@ -149,7 +149,7 @@ cdef class FastPath:
         self._stamp_ms = stamp_ms
         self.hits = self.misses = 0
         if self.calls is not None:
-            self.owned = self.calls.shards.owned
+            self.owned = self.calls.usable_slots()
         self._pending = nothing_pending()
         self._access = db.access if wall_clock_ms != NO_USE else None
         if self._access is not None:
@@ -492,7 +492,8 @@ cdef class FastPath:
         cdef long long expiry_ms
         name = PyBytes_FromStringAndSize(key, size)
         found[0] = NULL
-        if look_up_expiry(expiry_times, name, &expiry_ms) and expiry_ms <= self._now_ms:
+        cdef bint is_due = look_up_expiry(expiry_times, name, &expiry_ms) and expiry_ms <= self._now_ms
+        if is_due and not self._db.clock.holds_expiry:
             # A miss may be reported only once the log agrees, or a new leader could bring the key back.
             return expiry_ms <= self._stamp_ms
         found[0] = dict_item(list_item(<PyObject*>self._values, slot), <PyObject*>name)

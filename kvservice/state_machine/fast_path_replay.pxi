@@ -14,7 +14,7 @@ cdef class Replayer:
     cdef object _run_in_python
     cdef SpecTable _calls
     cdef dict _known  # LoggedCommand by name
-    cdef bytearray _owned  # ``ShardTable.owned``, which only a command without keys replaces
+    cdef bytearray _owned  # ``SpecTable.usable_slots``, which only a command without keys replaces
 
     def __init__(self, machine, run_in_python):
         # run_in_python(db, commands): applies commands of any kind, and returns the database selected last.
@@ -36,7 +36,7 @@ cdef class Replayer:
         # Of older entries, only the leading SETs of database 0 run here, so that they replay as released. There, SET's
         # function marks its key as ready for blocked clients, and a command may leave another database selected.
         cdef bint is_corrected = machine.tables.level >= LEVEL_3
-        self._owned = self._calls.shards.owned
+        self._owned = self._calls.usable_slots()
         budget = machine.replies
         left, budget.left = budget.left, -1
         try:
@@ -54,7 +54,7 @@ cdef class Replayer:
                     break
                 if not self._run(machine.databases[db], args):
                     db = self._run_in_python(db, [args])
-                    self._owned = self._calls.shards.owned
+                    self._owned = self._calls.usable_slots()
         finally:
             budget.left = left
         self._add_to_digest()
@@ -71,7 +71,7 @@ cdef class Replayer:
                 return False
             self._apply(database, known, args)
             if not known.first_key:
-                self._owned = self._calls.shards.owned
+                self._owned = self._calls.usable_slots()
         elif not self._transact(database, args):
             return False
         if self._calls._waits.ready:
@@ -106,7 +106,7 @@ cdef class Replayer:
                 self._apply(database, known, one)
         finally:
             ready_keys.depth -= 1
-        self._owned = self._calls.shards.owned
+        self._owned = self._calls.usable_slots()
         return True
 
     cdef int _owned_slot(self, LoggedCommand known, list args) except -2:

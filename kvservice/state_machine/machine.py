@@ -28,12 +28,14 @@ from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError, PartlyApplied
 from kvservice.state_machine.digest import ChainState, StateDigests
 from kvservice.state_machine.large_replies import discard
+from kvservice.state_machine.read_only import check_read_only
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
 from kvservice.state_machine.same_slots import have_same
 from kvservice.state_machine.slot_check import checked_slot
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.speculation import Speculations
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.notifications import Notifications
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
@@ -61,10 +63,13 @@ class Machine:
         self.context.call = self._call_nested
         self.context.delegate = partial(self.delegate, self.context)
         self.context.call_all = self._call_all
+        self.context.call_alike = partial(self.call, self.context, mode=NESTED)
         self.request_ids = self.context.request_ids
         self.replies = self.context.replies
         self.tables = self.context.tables
         self.shards = self.tables.of(ShardTable)
+        self.imports = self.tables.of(ImportTable)
+        self.imports.on_change = self._follow_import
         self._watches = self.tables.of(WatchTable)
         self._versions = self.tables.of(VersionTable)
         self.notifications = Notifications(self.context)
@@ -169,6 +174,9 @@ class Machine:
             database.saver = NO_CHANGES if self.is_paused else self._saver
             database.watches, database.notifications = watches, notifications
 
+    def _follow_import(self) -> None:
+        self.clock.holds_expiry = self.imports.running is not None
+
     def set_paused(self, is_paused: bool) -> None:
         """Mark the current entry as half applied, or as running again. In between, any change of a key is a bug."""
         self.is_paused, self.context.applying = is_paused, not is_paused
@@ -257,7 +265,7 @@ class Machine:
     def has_same_slot(self, other: Machine, slot: int) -> bool:
         """Return whether the live keys of a slot have the same values, encodings and expiry times in both machines."""
         pairs = zip(self.databases, other.databases, strict=True)
-        return all(have_same(ours, theirs, slot, self.clock.stamp_ms) for ours, theirs in pairs)
+        return all(have_same(ours, theirs, slot, self.clock.expired_ms) for ours, theirs in pairs)
 
     def adopt(self, copy: Machine) -> None:
         """Replace our keys by those of a machine with the same state (DEBUG RELOAD); ours are freed lazily.
@@ -308,7 +316,7 @@ class Machine:
         written: list[Reply] = []
         is_top_level = mode is TOP_LEVEL or mode is SLICED
         speculations = self.speculations if mode is TOP_LEVEL or mode is NESTED else None
-        shards = self.shards
+        shards, imports = self.shards, self.imports
         for spec, args in zip(each_spec, commands, strict=False):
             # Once the reply budget is used up, reads are refused. Writes are in the log and must run.
             if budget.left < 0 and is_top_level and spec.needs_leader and not spec.is_write:
@@ -319,6 +327,8 @@ class Machine:
                 # Any command may have changed the table. A wrapper is checked as a whole before it runs anything.
                 if shards.owned is not None and mode not in UNCHECKED:
                     checked_slot(shards, spec, args, self.tables.level)
+                if imports.is_read_only and imports.refuses_writes:
+                    check_read_only(self.table, self._watches, spec, args)
                 # A long write may have run speculatively before it was proposed.
                 if speculations and (result := speculations.commit(spec, context, args)):
                     [reply] = result

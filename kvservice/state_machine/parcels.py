@@ -102,7 +102,7 @@ def _frames(
 def _live_keys(db: Database, slot: int) -> list[bytes]:
     """Remove the expired keys of a slot, and return the others. They are sorted, because their order is node-local."""
     keys = sorted(db.values[slot])
-    expiry_times, stamp_ms = db.expiry_times(slot), db.clock.stamp_ms
+    expiry_times, stamp_ms = db.expiry_times(slot), db.clock.expired_ms
     expired = [key for key in each(keys) if expiry_times.get(key, stamp_ms + 1) <= stamp_ms] if expiry_times else []
     for key in each(expired):
         db.reclaim(key)

@@ -152,7 +152,7 @@ cdef class LoggedCommand:
 cdef class SpecTable:
     cdef Specs specs
     cdef object _context
-    cdef object shards
+    cdef object _shards, _imports
     cdef object _error_reply
     cdef list _failures
     cdef object _ready_keys
@@ -165,6 +165,7 @@ cdef class SpecTable:
     cdef uint64_t _sum
     cdef list _answers
 
+    cdef bytearray usable_slots(self)
     cdef object call(self, const Spec* spec, list args)
     cdef bint answer(self, const Command* command, object db, Buffer* out, int protocol) except -1
     cdef void begin_transaction(self) noexcept

@@ -379,6 +379,9 @@ cdef class LoggedCommand:
             self.first_key, self.last_key, self.key_step = command.keys.first, command.keys.last, command.keys.step
 
 
+cdef bytearray NO_SLOTS = bytearray(16384)
+
+
 cdef class SpecTable:
     """The commands that the fast path accepts, by name."""
 
@@ -388,7 +391,7 @@ cdef class SpecTable:
         cdef Spec* spec
         cdef bytes name
         self._context = machine.context
-        self.shards = machine.shards
+        self._shards, self._imports = machine.shards, machine.imports
         self._error_reply = machine.error_reply
         self._failures = machine.failures
         self._ready_keys = machine.ready_keys
@@ -437,6 +440,10 @@ cdef class SpecTable:
         found.append(self._sum)
         self._sum = 0
         return found
+
+    cdef bytearray usable_slots(self):
+        """Return a flag for each slot whose commands compiled code may run, or None for all. Python checks the rest."""
+        return NO_SLOTS if self._imports.is_read_only else self._shards.owned
 
     cdef object call(self, const Spec* spec, list args):
         """Run a command in the selected database and return its reply, or NotImplemented if it has changed nothing.

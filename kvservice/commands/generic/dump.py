@@ -251,7 +251,7 @@ def restore(ctx: Context, args: Args) -> Reply:
         body_of_payload(args[3], ctx.tables.level)
         raise RequestError(BAD_FORMAT)
     value = restored(args[3], ctx.thresholds, ctx.tables.level)
-    if expiry_ms and expiry_ms <= now_ms:
+    if expiry_ms and ctx.clock.is_due(expiry_ms):
         dropped(ctx, key)
         return OK
     db.replace(key, value, expiry_ms or None)

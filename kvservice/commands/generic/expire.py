@@ -43,12 +43,12 @@ def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
             return 0
         if conditions and not _allowed(conditions, ctx.db.expiry_of(key), expiry_ms):
             return 0
-        if expiry_ms <= now_ms:
+        if is_due := ctx.clock.is_due(expiry_ms):
             ctx.db.delete(key)
         else:
             ctx.db.set_expiry(key, expiry_ms)
         if ctx.on_event is not None:
-            ctx.on_event(GENERIC, b"expire" if expiry_ms > now_ms else b"del", key)
+            ctx.on_event(GENERIC, b"del" if is_due else b"expire", key)
         return 1
 
     return expire
@@ -122,7 +122,7 @@ def expiry_reader(unit: Callable[[int], int], relative: bool) -> Handler:
         expiry_ms = ctx.db.expiry_of(args[1])
         if expiry_ms is None:
             return PERSISTENT
-        return unit(expiry_ms - ctx.clock.now_ms if relative else expiry_ms)
+        return unit(max(0, expiry_ms - ctx.clock.now_ms) if relative else expiry_ms)
 
     return read_expiry
 

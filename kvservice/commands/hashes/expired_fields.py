@@ -85,7 +85,7 @@ def _remove(ctx: Context, key: bytes, fields: ExpiringHash, limit: int, names: S
     # The clock is read only after this check, because a speculation has none.
     if not ctx.db.has_expired_fields(key):
         return 0
-    stamp_ms, cost = ctx.clock.stamp_ms, fields.cost
+    stamp_ms, cost = ctx.clock.expired_ms, fields.cost
     due = min(limit, fields.count_due(stamp_ms))
     removed = sum([fields.remove_due(stamp_ms, min(PIECE, due - first)) for first in paced(range(0, due, PIECE))])
     removed += sum([fields.remove_all(fields.due_among(some, stamp_ms), 0) for some in pieces(names)])

@@ -68,7 +68,7 @@ def _expire(
 ) -> list[int]:  # fmt: skip
     """Give the named fields of a stored hash a deadline, or delete them if it has passed; return each one's reply."""
     fields = with_deadlines(ctx, key, opened)
-    cost, has_passed = fields.cost, deadline_ms <= ctx.clock.now_ms
+    cost, has_passed = fields.cost, ctx.clock.is_due(deadline_ms)
     results = []
     for name in each(names):
         if fields.fields.get(name) is None:
@@ -161,7 +161,7 @@ def _reading_deadlines(unit_ms: int, *, is_relative: bool) -> Run:
                 return NO_FIELD
             deadline_ms = fields.stored.deadline_of(name)
             # Unlike TTL, these commands round up.
-            return NO_DEADLINE if deadline_ms is None else -((base_ms - deadline_ms) // unit_ms)
+            return NO_DEADLINE if deadline_ms is None else max(0, -((base_ms - deadline_ms) // unit_ms))
 
         return of_named(view, args[2:], lambda fields, some: [time_of(fields, name) for name in some])  # type: ignore[type-var]
 

@@ -18,6 +18,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
@@ -51,4 +52,7 @@ def _restored(context: Context, _args: Args) -> Reply:
     tables.of(BackupTable).take(BackupTable())
     # Clients of the old cluster may have seen greater versions than those of the backup.
     tables.of(VersionTable).forget_all()
+    # The data of an unfinished import stays marked as such. Its process may be further on, and must not continue here.
+    if (running := tables.of(ImportTable).running) is not None:
+        tables.of(ImportTable).set(running._replace(importer=b""))
     return OK

@@ -3,6 +3,8 @@
 A replayed command must find the keys and fields that it found in Redis, even if they have expired since. So the import
 moves every time far into the future, and moves it back at the end (commands/internal/importing). RENAME, COPY,
 snapshots and failovers carry a held time like any other, so no other command has to know about imports.
+
+From feature level 5 on, the import keeps the real times, and its record stops expiry (state_machine/tables/imports).
 """
 
 from __future__ import annotations

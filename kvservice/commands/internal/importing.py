@@ -7,7 +7,8 @@ nodes may have different settings.
 REDAN.IMPORT.REPLAY and its variant .GROWING have the arguments of a REDAN.EXEC, and take its place once the cluster is
 prepared for shards. Each command inside must be within one owned slot, but they need not all be in the same.
 
-With the flag HOLD, expiry times are held until RELEASE (commands/internal/held_deadlines).
+REPLAY, RELEASE and the flag HOLD (commands/internal/held_deadlines) serve old logs, earlier versions of `redan import`,
+and clusters below feature level 5. From that level on, commands/internal/import_record takes their place.
 
 Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
 Leaves to the caller: sending the pieces of a key in order, each once.
@@ -97,7 +98,7 @@ class _Import:
 
     def is_live(self, expiry_ms: int | None) -> bool:
         """Return whether a key is unexpired; an expired key is counted."""
-        if expiry_ms is None or self.flags & HOLD or expiry_ms > self._ctx.clock.now_ms:
+        if expiry_ms is None or self.flags & HOLD or not self._ctx.clock.is_due(expiry_ms):
             return True
         self._expired += 1
         return False
@@ -132,7 +133,7 @@ class _Import:
         if isinstance(value, ExpiringHash):
             if self.flags & HOLD:
                 hold_fields(value)
-            elif value.count_due(self._ctx.clock.now_ms) == len(value):
+            elif value.count_due(self._ctx.clock.expired_ms) == len(value):
                 self._expired += 1
                 return
         self._store(key, value, expiry_ms)
@@ -293,7 +294,7 @@ def _release_keys(ctx: Context, slot: int, budget: int) -> int:
     db = ctx.db
     found = [(key, due) for key, due in each_of(db.expiry_times(slot).items()) if 0 <= due - HOLD_MS < HELD_SPAN_MS]
     for key, held_ms in islice(_sorted(found), budget):
-        if held_ms - HOLD_MS <= ctx.clock.now_ms:
+        if ctx.clock.is_due(held_ms - HOLD_MS):
             dropped(ctx, key)
         else:
             db.postpone(key, held_ms, held_ms - HOLD_MS)

@@ -51,7 +51,7 @@ command = CommandGroup()
 
 def live(context: Context, number: bytes) -> Lease:
     """Return an unexpired lease. Raise LeaseNotFound."""
-    return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
+    return context.tables.of(LeaseTable).live(int(number), context.clock.has_reached)
 
 
 @command.internal(
@@ -153,5 +153,5 @@ def get(context: Context, args: Args) -> Reply:
 def list_(context: Context, args: Args) -> Reply:
     """Return a page of lease numbers, in the order in which the leases were created."""
     leases = context.tables.of(LeaseTable).behind(int(args[1]))
-    live = (lease.number for lease in leases if not context.db.is_expired(lease.deadline_ms))
+    live = (lease.number for lease in leases if not context.clock.has_reached(lease.deadline_ms))
     return list(islice(live, int(args[2])))

@@ -54,7 +54,7 @@ def leave(context: Context, args: Args) -> Reply:
 
 def _token_of(context: Context, name: bytes, lease: int) -> int:
     """Return the fencing token if an unexpired lease holds the lock, else 0."""
-    held = context.tables.of(LeaseTable).holder(name, context.db.is_expired)
+    held = context.tables.of(LeaseTable).holder(name, context.clock.has_reached)
     return held.token if held is not None and held.lease == lease else 0
 
 
@@ -68,5 +68,5 @@ def unlock(context: Context, args: Args) -> Reply:
 def get(context: Context, args: Args) -> Reply:
     """Return the holder's lease, its token, and the number of waiting leases."""
     table = context.tables.of(LeaseTable)
-    held, waiting = table.holder(args[1], context.db.is_expired), table.locks.count_waiting(args[1])
+    held, waiting = table.holder(args[1], context.clock.has_reached), table.locks.count_waiting(args[1])
     return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]

@@ -28,7 +28,9 @@ from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.notifications import NotificationTable
+from replication.feature_level import LEVEL_5
 
 EXPIRE: Final = b"REDAN.EXPIRED"
 EVICT: Final = b"REDAN.EVICTED"
@@ -43,7 +45,7 @@ command = CommandGroup()
 
 @command.internal(EXPIRE, -2, "write", level=2, positions=ALL_KEYS, slot_keys=in_any_slots)
 def _expired(context: Context, args: Args) -> Reply:
-    db, stamp_ms = context.db, context.clock.stamp_ms
+    db, stamp_ms = context.db, context.clock.expired_ms
     for key in args[1:]:
         slot = slot_of(key)
         if db.notifications is not None and db.expiry_times(slot).get(key, stamp_ms + 1) <= stamp_ms:
@@ -55,6 +57,8 @@ def _expired(context: Context, args: Args) -> Reply:
 def _evicted(context: Context, args: Args) -> Reply:
     if not context.db.delete(args[1]):
         return 0
+    if context.tables.level >= LEVEL_5:
+        context.tables.of(ImportTable).evicted += 1
     if context.on_event is not None:
         context.on_event(EVICTED, b"evicted", args[1])
     return 1

@@ -40,6 +40,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan, Shard, ShardState
+from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
@@ -140,6 +141,8 @@ def _goal(context: Context, args: Args) -> Reply:
         return plan.goal_version
     if any(until_ms > context.clock.stamp_ms for _holder, until_ms in plan.holds):
         raise PlanRefused("an import or export is running; wait until it ends, or for a minute if it was killed")
+    if context.tables.of(ImportTable).running is not None:
+        raise PlanRefused("an import has not ended; `redan ctl status` says how to end it")
     return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
 
 
@@ -210,7 +213,7 @@ def _check_leases(context: Context) -> None:
     """Raise PlanRefused if a lease has a key that could move away from it."""
     leases = context.tables.of(LeaseTable)
     for lease in leases.behind(0):
-        if not context.db.is_expired(lease.deadline_ms) and any(
+        if not context.clock.has_reached(lease.deadline_ms) and any(
             slot_of(key) != HOME_SLOT for _db, key in leases.keys_of(lease, context.databases)
         ):
             raise PlanRefused(f"lease {lease.number} has keys without the hash tag {{home}}; rename them or revoke it")

@@ -101,7 +101,7 @@ def commands_in(args: Args) -> list[Args]:
 def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
     """Return whether a comparison holds."""
     if word == HELD:
-        held = context.tables.of(LeaseTable).holder(key, context.db.is_expired)
+        held = context.tables.of(LeaseTable).holder(key, context.clock.has_reached)
         return held is not None and held.token == int(text)
     if word in (VERSION, OTHER_VERSION):
         return has_version(context, key, int(text)) == (word == VERSION)

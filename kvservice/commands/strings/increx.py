@@ -194,7 +194,7 @@ def increx(ctx: Context, args: Args) -> Reply:
         return reply
     if b"ENX" in options and db.expiry_of(key) is not None:
         expiry_ms = None
-    if expiry_ms is not None and expiry_ms <= ctx.clock.now_ms:
+    if expiry_ms is not None and ctx.clock.is_due(expiry_ms):
         dropped(ctx, key)
         return reply
     db.put(key, value)

@@ -138,7 +138,7 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
 def _store_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> None:
     if expiry_ms is None:
         ctx.db.set(key, value)
-    elif expiry_ms > ctx.clock.now_ms:
+    elif not ctx.clock.is_due(expiry_ms):
         ctx.db.set_until(key, value, expiry_ms)
     else:
         ctx.db.delete(key)
@@ -151,7 +151,7 @@ def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> 
         ctx.on_event(STRING, b"set", key)
         if expiry_ms is not None:
             ctx.on_event(GENERIC, b"expire", key)
-            if expiry_ms <= ctx.clock.now_ms:
+            if ctx.clock.is_due(expiry_ms):
                 ctx.on_event(EXPIRED, b"expired", key)
 
 
@@ -221,7 +221,7 @@ def getex(ctx: Context, args: Args) -> Reply:
     reply = whole_text(ctx, value)
     event = b""
     if expiry_ms is not None:
-        if expiry_ms > ctx.clock.now_ms:
+        if not ctx.clock.is_due(expiry_ms):
             ctx.db.set_expiry(key, expiry_ms)
             event = b"expire"
         else:
@@ -359,7 +359,7 @@ def msetex(ctx: Context, args: Args) -> Reply:
             if expiry_ms is not None:
                 ctx.on_event(GENERIC, b"expire", key)
             ctx.on_event(STRING, b"set", key)
-            if expiry_ms is not None and expiry_ms <= now_ms:
+            if expiry_ms is not None and ctx.clock.is_due(expiry_ms):
                 ctx.on_event(EXPIRED, b"expired", key)
     return 1
 

@@ -56,7 +56,7 @@ class DueKeys:
         due: dict[int, dict[bytes, None]] = {}
         for session, (keys, is_due) in self._of_session.items():
             for key in keys:
-                value = machine.databases[session.db].peek(key, stamp_ms)
+                value = machine.databases[session.db].peek(key, machine.clock.expired_ms)
                 if waits.is_awaited((session.db, key)) and is_due(value, now_ms):
                     due.setdefault(session.db, {})[key] = None
         self._in_flight = len(due)

@@ -70,7 +70,7 @@ class NeededKeys:
 
     def _is_gone(self, db: int, key: bytes) -> bool:
         database = self._machine.databases[db]
-        return database.peek(key, database.clock.stamp_ms) is None
+        return database.peek(key, database.clock.expired_ms) is None
 
     def _answered(self, _replies: list[Reply]) -> None:
         """Allow the next check, whether the command succeeded or not."""

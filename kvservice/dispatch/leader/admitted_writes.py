@@ -193,7 +193,7 @@ class AdmittedWrites:
         index, key = place
         db, slot = self._machine.databases[index], slot_of(key)
         value = db.values[slot].get(key)
-        is_expired = db.expiry_times(slot).get(key, NO_LIMIT) <= db.clock.stamp_ms
+        is_expired = db.expiry_times(slot).get(key, NO_LIMIT) <= db.clock.expired_ms
         return 0 if value is None or is_expired else cost_of(value)
 
     # -- reserving, and waiting ---------------------------------------------------------------------------------------

@@ -72,6 +72,8 @@ class FieldExpiry:
         status = self._status
         if self._is_in_flight or not status.node.is_leader or status.refusal is not None or not self._is_enabled():
             return
+        if self._machine.clock.holds_expiry:
+            return
         turn = self._last_db + 1
         for database in self._databases[turn:] + self._databases[:turn]:
             if not len(database.expiring_hashes):

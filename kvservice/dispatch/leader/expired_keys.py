@@ -48,6 +48,8 @@ class ActiveExpiry:
             self._is_in_flight = True
             self._internal.ask(0, [[UNWATCH]], self._answered)
             return
+        if self._machine.clock.holds_expiry:
+            return
         expiring = sum([db.expiry_count for db in self._machine.databases])
         limit = KEYS_MAX * self._factor.for_backlog(expiring, self._machine.key_changes)
         for database in self._machine.databases:

@@ -142,7 +142,7 @@ cdef class PlainCalls:
     def update_checks(self):
         """Copy what ``begin_batch`` and ``begin_script`` have set."""
         commands = self.commands
-        self.checks_each, self.is_read_only = commands._checks_each, commands._work.read_only
+        self.checks_each, self.is_read_only = commands._checks_each, commands._work.read_only or self.draft.is_read_only
         self.short_bytes, self.written_bytes_max = commands._short_bytes, commands._written_bytes_max
         self.is_short_of_memory = commands.is_short_of_memory
         self.observer, self.prefixes = commands._observer, commands._prefixes

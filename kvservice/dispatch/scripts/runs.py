@@ -25,7 +25,7 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.commands import Host, NoRoom, ScriptCommands
-from kvservice.errors import OutOfMemory, RedanError, RequestError, forget_frames
+from kvservice.errors import OutOfMemory, ReadOnly, RedanError, RequestError, forget_frames
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.payload import logged_database
@@ -224,6 +224,8 @@ class ScriptRuns:
     def _work_of(self, spec: CommandSpec, args: Args) -> Work:
         """Find the script or function of a command, and check its flags. Raise RedanError."""
         self._draft.catch_up()
+        if self._draft.is_refused(spec):
+            raise ReadOnly
         work: Work | ErrorReply = self._draft.read(spec, args)  # type: ignore[assignment]  # see CommandSpec.is_script
         if isinstance(work, ErrorReply):
             raise work.cause

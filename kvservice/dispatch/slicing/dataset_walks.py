@@ -41,7 +41,7 @@ class DatasetWalks:
                 yield POLL_SECONDS
                 continue
             served, self._waiting = self._waiting, []
-            walk, digest = machine.begin_digest(), DatasetDigest(machine.clock.stamp_ms)
+            walk, digest = machine.begin_digest(), DatasetDigest(machine.clock.expired_ms)
             # The walk stops early if all its clients have disconnected.
             while not all(each.is_resolved for each in served) and (chunk := walk.next_slice(SLICE_KEYS)) is not None:
                 digest.add(chunk)

@@ -76,7 +76,7 @@ command = CommandGroup("server", plane=Plane.SERVER)
 
 def key_bytes(database: Database, key: bytes) -> int | None:
     """Return the memory of a key in bytes; None if it does not exist or has expired by the log's time."""
-    value = database.peek(key, database.clock.stamp_ms)
+    value = database.peek(key, database.clock.expired_ms)
     if value is None:
         return None
     slot = slot_of(key)

@@ -192,7 +192,7 @@ class Notifications:
     @property
     def local_expiry_until_ms(self) -> int:
         """Each node removes keys that expire up to this time on its own. Later keys are removed through the log."""
-        return min(self._context.clock.stamp_ms, self.table.since_ms)
+        return min(self._context.clock.expired_ms, self.table.since_ms)
 
     def take_expired(self) -> int:
         """Return how many expired keys the log has removed since the last call."""

@@ -79,7 +79,7 @@ class WatchTable:
         if watch is None:
             return False
         existed = [(databases[index], key) for (index, key), was_there in watch.keys.items() if was_there]
-        return watch.is_broken or any(db.peek(key, db.clock.stamp_ms) is None for db, key in existed)
+        return watch.is_broken or any(db.peek(key, db.clock.expired_ms) is None for db, key in existed)
 
     def save_before(self, slot: int) -> None:
         """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""

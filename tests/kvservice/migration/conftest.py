@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.migration import record
+from kvservice.migration.target import Target
 from tests.harness.process import NodeProcess
 from tests.kvservice.migration.servers import Node, Server, redis_server
 
@@ -21,6 +23,8 @@ def node_process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProce
 def node(node_process: NodeProcess) -> Iterator[Node]:
     with closing(Node(node_process)) as client:
         client("CONFIG SET maxmemory 0")
+        with Target([client.endpoint]) as target:
+            record.end(target)  # of an import that an earlier test has killed
         client("FLUSHALL")
         client("FUNCTION FLUSH")
         yield client

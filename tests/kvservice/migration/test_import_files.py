@@ -163,10 +163,11 @@ def test_old_commands_find_the_keys_that_they_found_in_redis(node: Node, tmp_pat
     assert "already expired: 1" in node.redan("import", tmp_path / "dump.rdb").said
 
 
-def test_deadlines_are_released_in_a_slot_with_very_many_keys(node: Node, tmp_path: Path) -> None:
+def test_many_keys_of_one_slot_expire_when_the_replay_ends(node: Node, tmp_path: Path) -> None:
     (tmp_path / "a.aof").write_bytes(logged(";".join(f"SET {{tag}}{number} v PXAT 5" for number in range(6000))))
     assert node.redan("import", tmp_path / "a.aof").code == 0
-    assert node("DBSIZE") == 0
+    assert node("KEYS *") == []
+    until(lambda: node("DBSIZE") == 0)
 
 
 def test_commands_that_fail_are_listed_by_key(node: Node, tmp_path: Path) -> None:

@@ -112,9 +112,11 @@ def test_wait_on_the_source_tells_that_the_cluster_has_a_write(node: Node, sourc
         assert node("LRANGE copy 0 -1") == ["a", "b"]
         assert source.is_6 or node("FCALL price 0") == 1
     # The import was killed.
-    assert node("TTL copy") > 9000
+    with pytest.raises(redis.ReadOnlyError):
+        node("DEL copy")
     assert node.redan("import", "--release-deadlines").code == 0
     assert 8000 < node("TTL copy") <= 9000
+    assert node("DEL copy") == 1
 
 
 def test_keys_that_go_on_expiring_do_not_delay_the_switch(node: Node, source: Server, tmp_path: Path) -> None:

@@ -26,9 +26,11 @@ if _version_not_supported:
 
 
 class MigrationServiceStub:
-    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call but GetImport is one write in
+    the log.
 
-    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
+    Replay and ApplyCommands need the permissions of their commands. All calls but Replay need permission to RESTORE
+    every key.
     """
 
     def __init__(self, channel):
@@ -62,12 +64,34 @@ class MigrationServiceStub:
                 request_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanRequest.SerializeToString,
                 response_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanResponse.FromString,
                 _registered_method=True)
+        self.GetImport = channel.unary_unary(
+                '/redan.migration.v1.MigrationService/GetImport',
+                request_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.GetImportRequest.SerializeToString,
+                response_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.GetImportResponse.FromString,
+                _registered_method=True)
+        self.BeginImport = channel.unary_unary(
+                '/redan.migration.v1.MigrationService/BeginImport',
+                request_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportRequest.SerializeToString,
+                response_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportResponse.FromString,
+                _registered_method=True)
+        self.ApplyCommands = channel.unary_unary(
+                '/redan.migration.v1.MigrationService/ApplyCommands',
+                request_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsRequest.SerializeToString,
+                response_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsResponse.FromString,
+                _registered_method=True)
+        self.EndImport = channel.unary_unary(
+                '/redan.migration.v1.MigrationService/EndImport',
+                request_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.EndImportRequest.SerializeToString,
+                response_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.EndImportResponse.FromString,
+                _registered_method=True)
 
 
 class MigrationServiceServicer:
-    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call but GetImport is one write in
+    the log.
 
-    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
+    Replay and ApplyCommands need the permissions of their commands. All calls but Replay need permission to RESTORE
+    every key.
     """
 
     def ImportKeys(self, request, context):
@@ -106,6 +130,35 @@ class MigrationServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetImport(self, request, context):
+        """Returns the record of the running import, and what an import must know about memory.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BeginImport(self, request, context):
+        """Creates the record of an import, or takes it over. While it exists, keys and hash fields do not expire. It needs
+        feature level 5 and a request id, as do the next two calls.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ApplyCommands(self, request, context):
+        """Runs commands of the running import as one transaction, and records how far it is.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndImport(self, request, context):
+        """Removes the record.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MigrationServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -134,6 +187,26 @@ def add_MigrationServiceServicer_to_server(servicer, server):
                     request_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanRequest.FromString,
                     response_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanResponse.SerializeToString,
             ),
+            'GetImport': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetImport,
+                    request_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.GetImportRequest.FromString,
+                    response_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.GetImportResponse.SerializeToString,
+            ),
+            'BeginImport': grpc.unary_unary_rpc_method_handler(
+                    servicer.BeginImport,
+                    request_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportRequest.FromString,
+                    response_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportResponse.SerializeToString,
+            ),
+            'ApplyCommands': grpc.unary_unary_rpc_method_handler(
+                    servicer.ApplyCommands,
+                    request_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsRequest.FromString,
+                    response_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsResponse.SerializeToString,
+            ),
+            'EndImport': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndImport,
+                    request_deserializer=redan_dot_migration_dot_v1_dot_migration__pb2.EndImportRequest.FromString,
+                    response_serializer=redan_dot_migration_dot_v1_dot_migration__pb2.EndImportResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'redan.migration.v1.MigrationService', rpc_method_handlers)
@@ -143,9 +216,11 @@ def add_MigrationServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MigrationService:
-    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call but GetImport is one write in
+    the log.
 
-    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
+    Replay and ApplyCommands need the permissions of their commands. All calls but Replay need permission to RESTORE
+    every key.
     """
 
     @staticmethod
@@ -273,6 +348,114 @@ class MigrationService:
             '/redan.migration.v1.MigrationService/HoldPlan',
             redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanRequest.SerializeToString,
             redan_dot_migration_dot_v1_dot_migration__pb2.HoldPlanResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetImport(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.migration.v1.MigrationService/GetImport',
+            redan_dot_migration_dot_v1_dot_migration__pb2.GetImportRequest.SerializeToString,
+            redan_dot_migration_dot_v1_dot_migration__pb2.GetImportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BeginImport(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.migration.v1.MigrationService/BeginImport',
+            redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportRequest.SerializeToString,
+            redan_dot_migration_dot_v1_dot_migration__pb2.BeginImportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ApplyCommands(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.migration.v1.MigrationService/ApplyCommands',
+            redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsRequest.SerializeToString,
+            redan_dot_migration_dot_v1_dot_migration__pb2.ApplyCommandsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndImport(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.migration.v1.MigrationService/EndImport',
+            redan_dot_migration_dot_v1_dot_migration__pb2.EndImportRequest.SerializeToString,
+            redan_dot_migration_dot_v1_dot_migration__pb2.EndImportResponse.FromString,
             options,
             channel_credentials,
             insecure,

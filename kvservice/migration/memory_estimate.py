@@ -1,0 +1,49 @@
+"""Estimates how much memory a source's data will take in Redan, for a warning before the copy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvservice.migration.command_reader import Write
+from kvservice.migration.rdb_reader import Keys, Part, Piece
+from redan.migration.v1 import migration_pb2 as pb
+
+REDIS_FACTOR: Final = 1.5
+"""Short keys with expiry times take this many times the memory that they take in Redis. Long values take less."""
+KEY_BYTES: Final = 150
+"""What a key takes beyond its size in an RDB file."""
+NOT_DATA: Final = (
+    "used_memory_startup", "mem_replication_backlog", "mem_clients_slaves", "mem_clients_normal", "mem_aof_buffer",
+)  # fmt: skip
+MIB: Final = 1024 * 1024
+SLOTS_BYTES: Final = 4 * MIB
+"""The tables of the slots, which take at most as much again as the first keys."""
+
+
+def bytes_of_server(fields: dict[str, str]) -> int:
+    """Estimate the need of a server from its INFO; 0 if that does not tell."""
+    used, *others = (
+        int(text) if (text := fields.get(name, "")).isdecimal() else 0 for name in ("used_memory", *NOT_DATA)
+    )
+    return int(REDIS_FACTOR * max(0, used - sum(others)))
+
+
+def bytes_of_part(part: Part | list[Write]) -> int:
+    """Estimate the need of a part of a file. Commands count nothing, because later ones may undo them."""
+    if isinstance(part, Keys):
+        return part.expanded_bytes + KEY_BYTES * part.key_count
+    return len(part.record) if isinstance(part, Piece) else 0
+
+
+def warning_of(needed_bytes: int, states: Sequence[pb.GetImportResponse], *, keeps_keys: bool) -> str | None:
+    """Return the warning for data that will not fit into the shards with these states, or None."""
+    needed_bytes += min(needed_bytes, SLOTS_BYTES)
+    room_bytes = sum(max(0, state.maxmemory_bytes - state.used_bytes * keeps_keys) for state in states)
+    if needed_bytes <= room_bytes or not all(state.maxmemory_bytes for state in states):
+        return None
+    outcome = "keys will be evicted" if any(state.evicts for state in states) else "the import will fail"
+    return (
+        f"warning: the data needs about {needed_bytes / MIB:,.1f} MiB here, and maxmemory leaves room for "
+        f"{room_bytes / MIB:,.1f} MiB; raise it, or {outcome}"
+    )
