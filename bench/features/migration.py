@@ -1,9 +1,13 @@
 """`redan import` of a million keys, beside the time that redis-server takes to load the same file.
 
-Run: python -m bench.features.migration [--keys N] [--rounds N] [--kinds strings expiring hashes]
+Run: python -m bench.features.migration [--quick] [--keys N] [--rounds N] [--kinds strings expiring hashes]
 
 Both times count from the start of a process: until redis-server answers, and until `redan import` has ended. Redan is
 one running node that syncs its log, with automatic snapshots off. Redis only reads.
+
+A second table is about following a server. Its downtime lasts from CLIENT PAUSE on the source, in which half of the keys
+expire, until the import has ended and the node has taken a write. The processor time of a replayed SET is that of the
+importer and the node together, and is compared with the node's for the same SETs in pipelines of 1,000.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from typing import Final
 from bench.lib.experiment import Cell, Table, publish
 from bench.lib.report import ROOT
 from bench.lib.resp_client import encode, key_of
-from bench.lib.servers import Redan, Redis
+from bench.lib.servers import Redan, Redis, cpu_seconds
 
 
 def text_of(number: int) -> bytes:
@@ -60,13 +64,56 @@ def one_round(redis: Redis, keys: int) -> tuple[float, ...]:
     return load_s, import_s, import_s / load_s, import_mib, export_s
 
 
+def following_round(keys: int) -> tuple[float, ...]:
+    """Follow a redis-server, replay as many SETs as it has keys, and switch; return the cells of a row."""
+
+    def written(number: int) -> bytes:
+        return encode(b"SET", b"new:%d" % number, text_of(number))
+
+    with Redis("os", ["--client-output-buffer-limit", "replica 0 0 0"]) as redis, Redan("always") as node:
+        redis.start()
+        node.start()
+        with redis.client() as source, node.client() as client:
+            before_s = node.cpu_seconds()
+            client.run_many(keys, written, batch=1000)
+            direct_s = node.cpu_seconds() - before_s
+            client.call(b"FLUSHALL")
+            source.run_many(keys, lambda number: KINDS["expiring" if number % 2 else "strings"](number))
+            command = [sys.executable, "-m", "kvservice", "import", f"redis://127.0.0.1:{redis.port}"]
+            command += ["--endpoint", f"127.0.0.1:{node.grpc_port}"]
+            with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True) as importer:
+                try:
+                    assert importer.stderr is not None
+                    if not any("in sync" in line for line in importer.stderr):
+                        raise RuntimeError("redan import has failed")
+                    before_s = node.cpu_seconds() + cpu_seconds(importer.pid)
+                    source.run_many(keys, written, batch=1000)
+                    while not source.call(b"WAIT", b"1", b"1000") and importer.poll() is None:
+                        pass
+                    replayed_s = node.cpu_seconds() + cpu_seconds(importer.pid) - before_s
+                    started_s = perf_counter()
+                    source.call(b"CLIENT", b"PAUSE", b"600000", b"WRITE")
+                    importer.terminate()
+                    if importer.wait(600):
+                        raise RuntimeError(f"redan import has failed: {importer.stderr.read()}")
+                finally:
+                    importer.kill()
+            client.call(b"SET", b"first", b"write")
+            downtime_s = perf_counter() - started_s
+            assert client.call(b"DBSIZE") == 2 * keys + 1
+    return downtime_s, 1e6 * direct_s / keys, 1e6 * replayed_s / keys, replayed_s / direct_s
+
+
 def main() -> None:
     """Measure and print medians."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS))
+    parser.add_argument("--quick", action="store_true", help="one round with 200,000 keys")
     plan = parser.parse_args()
+    if plan.quick:
+        plan.keys, plan.rounds = 200_000, 1
     rows: list[list[Cell]] = []
     for kind in plan.kinds:
         with Redis("os") as redis:
@@ -76,7 +123,16 @@ def main() -> None:
             redis.stop()
             rounds = [one_round(redis, plan.keys) for _ in range(plan.rounds)]
         rows.append([kind, *map(median, zip(*rounds, strict=True))])
-    publish("migration", Table("", ["Keys", "Redis, s", "Import, s", "Ratio", "Importer, MiB", "Export, s"], rows))
+    following = [following_round(plan.keys) for _ in range(plan.rounds)]
+    publish(
+        "migration",
+        Table("", ["Keys", "Redis, s", "Import, s", "Ratio", "Importer, MiB", "Export, s"], rows),
+        Table(
+            "Following a server",
+            ["Downtime, s", "SET of a client, µs", "Replayed SET, µs", "Ratio"],
+            [[*map(median, zip(*following, strict=True))]],
+        ),
+    )
 
 
 if __name__ == "__main__":

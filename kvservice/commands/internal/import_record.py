@@ -166,8 +166,9 @@ def _open(ctx: Context, _args: Args) -> Reply:
 @command.internal(CLOSE, 4, "write", level=5, changes_only_tables=True)
 def _close(ctx: Context, args: Args) -> Reply:
     table = ctx.tables.of(ImportTable)
-    assert table.running is not None, "the batch has checked its importer"
     table.is_in_batch = False
+    if table.running is None:
+        return OK
     source_id = bytes(args[1]) or table.running.source_id
     table.set(table.running._replace(source_id=source_id, position=bytes(args[2]), refused=int(args[3])))
     return OK

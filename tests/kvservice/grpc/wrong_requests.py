@@ -17,7 +17,7 @@ from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from redan.kv.v1 import kv_pb2
-from redan.migration.v1.migration_pb2 import ReplayedCommand
+from redan.migration.v1.migration_pb2 import EncodedCommands, ImportProgress, ReplayedCommand
 from redan.shard.v1.shard_pb2 import PlanShardsRequest
 from tests.kvservice.grpc.every_call import METHODS, altered
 
@@ -46,7 +46,7 @@ def _token(version: int, size: int = 13) -> str:
 
 
 ANY: Final = (
-    "first hold_deadlines last replace "
+    "first flush hold_deadlines last refused replace "
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
     "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index"
 )
@@ -69,6 +69,11 @@ BY_NAME: Final[dict[str, list[tuple[object, str]]]] = {
     "values": [([], "values"), ([b"", LONG], "values[1]")],
     "args": [([], "args"), ([b"ECHO", LONG], "args"), ([b"SELECT", b"1"], "args"), ([b"REDAN.ONCE"], "args")],
     "request_id": [("x" * 65, "request_id"), ("\u00e9" * 33, "request_id")],
+    "importer": [("x" * 65, "importer")],
+    "progress": [
+        (ImportProgress(source_id="x" * 4097), "progress.source_id"),
+        (ImportProgress(position="x" * 4097), "progress.position"),
+    ],
     "page_size": [(10_001, "page_size")],
     "page_token": [(token, "page_token") for token in ("not a token", "\u00fc", "A" * 500, "AQ", _token(99))],
 }
@@ -126,6 +131,10 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("ImportKeys", "records"): [],
     ("ImportPiece", "record"): [],
     ("Replay", "commands"): [([ReplayedCommand(args=[b"PING"])] * 10_001, "commands")],
+    ("BeginImport", "address"): [("x" * 4097, "address")],
+    ("ApplyCommands", "commands"): [
+        ([EncodedCommands(resp=resp)], "commands") for resp in (b"*1\r\n$4\r\nPING\r\n" * 10_001, b"*2\r\n$1\r\na\r\n")
+    ],
     ("ReleaseDeadlines", "slot"): [(16_384, "slot")],
     ("CompareMembers", "limit"): [(1001, "limit")],
     ("RepairMembers", "trusted"): [("", "trusted"), ("a b", "trusted")],
@@ -202,7 +211,8 @@ NEEDED: Final = {
     "name": "Lock Unlock LockGet PromoteMember RemoveMember",
     "peer_address": "AddMember",
     "first_index": "ReadLog",
-    "request_id": "Replay",
+    "request_id": "Replay EndImport",
+    "importer": "BeginImport ApplyCommands",
     "target": "RecordBackup",
     "change": "PlanShards",
     "holder": "HoldPlan",

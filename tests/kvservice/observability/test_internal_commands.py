@@ -11,6 +11,7 @@ WRAPPERS = {
     "redan.once": (b"id DEL k", b"DEL k"),
     "redan.exec": (b"watch 2 DEL k", b"EXEC DEL k"),
     "redan.import.replay": (b"watch 2 DEL k", b"EXEC DEL k"),
+    "redan.import.batch": (b"importer source position 0 2 DEL k", b"EXEC DEL k"),
     "redan.txn": (b"0 1 2 DEL k", b"EXEC DEL k"),
     "redan.wait": (b"wait 0 BLPOP k 0", b"BLPOP k 0"),
     "redan.look": (b"XREAD STREAMS k $", b"XREAD STREAMS k $"),
@@ -19,7 +20,7 @@ WRAPPERS = {
 # The commands of administration, and those that a node sends by itself or for a command that has been shown.
 HIDDEN = """
     backup countinslot databases evicted expired give hear hexpired inspect keysinslot lease.access lease.borrow
-    lease.passed library lock.leave
+    import.close import.open lease.passed library lock.leave
     needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
     unwatched user users valuedigests watched
 """

@@ -17,6 +17,7 @@ from kvservice.commands.streams.ids import shown
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.state_machine.draft import Draft
@@ -327,4 +328,23 @@ class EntriesOfLevel4(Entries):
             "redan.databases": lambda: [b"REDAN.DATABASES", b"3" if context.database_count == 2 else b"2"],
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
+            "redan.import.begin": lambda: [*words("REDAN.IMPORT.BEGIN importer"), b"", *words("source flush")],
+            "redan.import.resume": lambda: [*words("REDAN.IMPORT.RESUME importer"), b"", *self._progress()],
+            "redan.import.batch": lambda: self._batch(b"REDAN.IMPORT.BATCH"),
+            "redan.import.batch.growing": lambda: self._batch(b"REDAN.IMPORT.BATCH.GROWING"),
+            "redan.import.packed": self._packed,
+            "redan.import.open": lambda: [b"REDAN.IMPORT.OPEN"],
+            "redan.import.close": lambda: [b"REDAN.IMPORT.CLOSE", b"source", self._unique(), b"0"],
+            "redan.import.end": lambda: [b"REDAN.IMPORT.END", b""],
         }
+
+    def _progress(self):
+        running = self.machine.imports.running
+        return [running.source_id, running.position] if running else [b"", b""]
+
+    def _packed(self):
+        return [b"REDAN.IMPORT.PACKED", encode_commands([words("SET a 1"), words("SET b 2 PXAT 5"), words("INCR l1")])]
+
+    def _batch(self, name):
+        inside = composed(b"", (), [self._packed(), self.of_a_client()])[2:]
+        return [name, b"importer", b"source", self._unique(), b"0", *inside]
