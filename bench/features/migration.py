@@ -5,8 +5,8 @@ Run: python -m bench.features.migration [--quick] [--keys N] [--rounds N] [--kin
 Both times count from the start of a process: until redis-server answers, and until `redan import` has ended. Redan is
 one running node that syncs its log, with automatic snapshots off. Redis only reads.
 
-A second table is about following a server. Its downtime lasts from CLIENT PAUSE on the source, in which half of the keys
-expire, until the import has ended and the node has taken a write. The processor time of a replayed SET is that of the
+A second table is about following a server. Half of its first keys expire. The downtime lasts from CLIENT PAUSE on the
+source until the import has ended and the node has taken a write. The processor time of a replayed SET is that of the
 importer and the node together, and is compared with the node's for the same SETs in pipelines of 1,000.
 """
 

@@ -19,7 +19,7 @@ from itertools import accumulate, pairwise
 from random import Random
 from typing import Final, Protocol
 
-from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, RequestError
+from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, ReadOnly, RequestError
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -319,7 +319,9 @@ class Client:
         if isinstance(reply, ErrorReply):
             cause = reply.cause
             if isinstance(cause, RequestError):
-                if asked is not None:
+                if asked is not None and cause.reason == ReadOnly.reason:
+                    self._ledger.not_applied(asked)
+                elif asked is not None:
                     self._ledger.answered(asked, [b"ERR"] * len(asked.commands))
                 return True
             if not isinstance(cause, (NotAppliedError, OutcomeUnknownError)):

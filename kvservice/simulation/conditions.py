@@ -85,6 +85,8 @@ class Conditions(NamedTuple):
     stress: Stress | None = None
     lasting_faults: tuple[str, ...] = ()
     """The faults of a further phase (simulation/lasting_faults). Nodes then have the default timeouts and windows."""
+    imports: bool = False
+    """Whether the run begins with an import that follows a server (simulation/importers)."""
 
 
 ANY: Final = Conditions()

@@ -29,6 +29,7 @@ from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
+from kvservice.simulation.importers import Importer
 from kvservice.simulation.lasting_faults import LastingFaults
 from kvservice.simulation.lifetimes import check_lifetime
 from kvservice.simulation.mixers import Mixer
@@ -78,6 +79,7 @@ class World(Cluster):
         self._burst_share = random.choice((0.0, 0.0, 0.02, 0.1))
         """The share of faults that trigger a burst of requests, since wrong replies are most likely around faults."""
         self.clients: list[Client] = []
+        self.importer: Importer | None = None
         self._add_clients(conditions)
         self._check_livelock()
         for host in self.hosts.values():
@@ -99,6 +101,10 @@ class World(Cluster):
         for client in self.clients:
             if isinstance(client, Mixer):
                 client.meets_other_settings = self.settings_differ
+        if conditions.imports:
+            of_run = self.clock, Random(f"{seed} import"), self.ledger, self._all_servers, self._usual_pause_us // 4
+            self.importer = Importer("import", *of_run)
+            self.clients.append(self.importer)
         self._add_application()
         if conditions.is_prepared:
             self._prepare()
@@ -130,6 +136,9 @@ class World(Cluster):
         self.clients.append(client)
 
     def _servers(self) -> list[Server]:
+        return self._all_servers() if self.importer is None or self.importer.has_begun else []
+
+    def _all_servers(self) -> list[Server]:
         return [host for host in self._healed or self.hosts.values() if not host.is_retired]
 
     # ---- running

@@ -210,6 +210,7 @@ def test_steps_of_the_manual_switch_a_primary_under_sentinel(node: Node, source:
 def test_evictions_are_announced_and_counted(source: Server, tmp_path: Path, is_file: bool) -> None:
     source("DEBUG POPULATE 40000 key 100")
     source("SAVE")
+    (tmp_path / "node").mkdir()
     options = ("--maxmemory", "7mb", "--maxmemory-policy", "allkeys-lru")
     with NodeProcess(tmp_path / "node", *options) as process, closing(Node(process)) as node:
         ended = node.redan("import", *([tmp_path / "dump.rdb"] if is_file else [source.url, "--no-follow"]))

@@ -1,0 +1,114 @@
+"""A simulated `redan import` that follows a server, and is restarted whenever it is unsure of an outcome.
+
+Each batch increments a counter whose expiry time has long passed, by a packed command or by a script, and records the
+count as its position. A restarted import takes the record over at that position, so the counter must always equal it.
+The other clients start once the import has begun, because it needs an empty cluster.
+
+Guarantees: a batch that is lost, repeated or finds its key expired raises `RuleBroken`, and so does a foreign write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from kvservice.commands.internal import import_record
+from kvservice.commands.internal.import_record import BATCH, PACKED
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.simulation.clients import Client, Plan
+from kvservice.simulation.ledger import OpenOperation
+from kvservice.simulation.rules import RuleBroken
+
+RULE: Final = "import"
+BATCHES: Final = 60
+COUNTER: Final = b"imported:count"
+
+Steps = Generator[list[bytes], Reply, None]
+"""Yields commands and gets their replies."""
+
+
+class Importer(Client):
+    """The one import of a run. It has one command in flight."""
+
+    has_begun = has_ended = False
+    _steps: Steps | None = None
+    _next: list[bytes] | None = None
+    _lives = 0
+
+    def _connects(self) -> bool:
+        if not super()._connects():
+            return False
+        assert self._session is not None
+        self._session.is_trusted = True
+        return True
+
+    def _plan(self) -> Plan:
+        if self.is_closing or self.has_ended:
+            return []
+        if self._next is None:
+            self._steps = self._life()
+            self._next = next(self._steps)
+        command, self._next = self._next, None
+        return [(None, command)]
+
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
+        if self._steps is not None:
+            self._next = _resumed(self._steps, reply)
+        return super()._take(asked, reply)
+
+    def _life(self) -> Steps:
+        """Do what one process of the import does, until a reply is not the expected one."""
+        self._lives += 1
+        importer = b"%d" % self._lives
+        state = yield [import_record.GET]
+        if not isinstance(state, list):
+            return
+        if len(state) > 1:
+            position = state[4]
+            assert isinstance(position, bytes)
+            begun = yield [import_record.RESUME, importer, b"server", b"source", position]
+        elif self.has_begun:
+            if (count := (yield [b"GET", COUNTER])) is not None and not isinstance(count, ErrorReply):
+                raise RuleBroken(RULE, f"the counter is {count!r} after the import, although its time has passed")
+            self.has_ended = count is None
+            return
+        else:
+            position = b""
+            begun = yield [import_record.BEGIN, importer, b"server", b"source", import_record.EMPTY]
+        if begun != OK:
+            return
+        self.has_begun = True
+        for number in range(int(position or 0) + 1, BATCHES + 1):
+            if not isinstance((yield self._batch(importer, number)), list):
+                return
+            # An END of an earlier life cannot be under way yet, so the cluster must refuse this.
+            if not isinstance(written := (yield self._foreign_write()), ErrorReply):
+                raise RuleBroken(RULE, f"a write during the import answers {written!r}")
+            if (count := (yield [b"GET", COUNTER])) != b"%d" % number and not isinstance(count, ErrorReply):
+                raise RuleBroken(RULE, f"the counter is {count!r} at position {number}")
+            if self._random.random() < 0.1:
+                return
+        yield [import_record.END, importer]
+
+    def _batch(self, importer: bytes, number: int) -> list[bytes]:
+        # The lasting key keeps a delayed BEGIN from finding an empty cluster.
+        commands = [[b"INCR", COUNTER], [b"PEXPIREAT", COUNTER, b"1"], [b"SET", b"imported:lasting", b"%d" % number]]
+        name, inside = BATCH.growing, [PACKED, encode_commands(commands)]
+        if number > 1 and self._random.random() < 0.3:
+            name, inside = BATCH.scripted, _script(b"INCR")
+        return [name, importer, b"source", b"%d" % number, b"0", b"%d" % len(inside), *inside]
+
+    def _foreign_write(self) -> list[bytes]:
+        return self._random.choice(([b"DEL", COUNTER], _script(b"DEL")))
+
+
+def _script(name: bytes) -> list[bytes]:
+    return [b"EVAL", b"return redis.call('%b', KEYS[1])" % name, b"1", COUNTER]
+
+
+def _resumed(steps: Steps, reply: Reply) -> list[bytes] | None:
+    try:
+        return steps.send(reply)
+    except StopIteration:
+        return None

@@ -1,0 +1,31 @@
+"""An import applies each batch once, keeps its keys from expiring, and keeps other clients from writing, under faults."""
+
+import pytest
+
+from kvservice.keyspace.database import Clock
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.importers import RULE
+from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.world import World
+from replication.feature_level import NEWEST_LEVEL
+
+IMPORTING = Conditions(
+    3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000,
+    first_level=NEWEST_LEVEL, fault_seconds=20, imports=True,
+)  # fmt: skip
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_fronts", [False, True])
+def test_import_survives_faults_and_ends(has_fronts: bool) -> None:
+    world = World(1 + has_fronts, IMPORTING._replace(fronts=has_fronts))
+    world.run(1.0)
+    assert world.importer is not None
+    assert world.importer.has_ended
+
+
+@pytest.mark.slow
+def test_key_that_expires_during_an_import_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Clock, "is_due", lambda clock, expiry_ms: expiry_ms <= clock.now_ms)
+    with pytest.raises(RuleBroken, match=RULE):
+        World(1, IMPORTING).run(1.0)
