@@ -254,14 +254,18 @@ class MigrationService:
         """Split commands into those that may be packed, which nothing checks later, and the others. Hot path."""
         machine, short_bytes = self._backend.replica.machine, self._backend.config.key_bytes_max
         is_short = max(map(len, chain.from_iterable(commands)), default=0) <= short_bytes
+        shapes = set(zip(map(NAME_OF, commands), map(len, commands), strict=True))
         valid = {
             (name, count)
-            for name, count in set(zip(map(NAME_OF, commands), map(len, commands), strict=True))
+            for name, count in shapes
             if (spec := packable.get(name)) is not None
             and spec.arity_min <= count <= spec.fast_path_args_max
             and spec.level_of_any_call <= machine.level
             and machine.context.may_select(database)
         }
+        if commands and is_short and valid == shapes:
+            yield True, commands
+            return
         for is_packed, group in groupby(
             commands, lambda args: (args[0], len(args)) in valid and (is_short or max(map(len, args)) <= short_bytes)
         ):

@@ -25,6 +25,8 @@ SENTINEL_CHANNEL: Final = b"__sentinel__:hello"
 PIECE_BYTES: Final = 64 * 1024
 """Short commands are parsed and yielded this many bytes at a time."""
 DIGITS_MAX: Final = 9
+_new_tuple: Final = tuple.__new__
+"""Takes half the time of a NamedTuple's constructor."""
 
 
 class Write(NamedTuple):
@@ -51,7 +53,7 @@ class CommandReader:
             for args in commands:
                 name = args[0]
                 if name not in NOT_WRITES:
-                    writes.append(Write(database, args))
+                    writes.append(_new_tuple(Write, (database, args)))
                 elif name == b"SELECT":
                     try:
                         database = _number(args[1])

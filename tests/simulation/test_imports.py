@@ -1,4 +1,4 @@
-"""An import applies each batch once, keeps its keys from expiring, and keeps other clients from writing, under faults."""
+"""Under faults, an import applies each batch once, and keeps its keys from expiring and other clients from writing."""
 
 import pytest
 
