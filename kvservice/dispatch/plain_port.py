@@ -24,7 +24,8 @@ def refusal_on_plain_port(table: CommandTable, session: Session, spec: CommandSp
         return NotWithShards(f"with shards, keyspace notifications cover only one of them; {ADVICE}")
     if session.transaction is not None:
         return refusal_in_transaction(spec)
-    if spec.take_apart is not None and spec.group != "transactions":
+    # An import sends its batches to each shard itself.
+    if spec.take_apart is not None and spec.group != "transactions" and not spec.name.startswith("redan.import."):
         # A Txn, or any command with a request id, which may be a Txn.
         if spec.inside is None:
             return refusal_on_plain_port(table, session, table.spec_for(args[2:]), args[2:])

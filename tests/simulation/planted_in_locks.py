@@ -40,7 +40,7 @@ def lets_old_tokens_write() -> Iterator[None]:
 
     def hold(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
         if word == txn.HELD:
-            return context.tables.of(LeaseTable).holder(key, context.db.is_expired) is not None
+            return context.tables.of(LeaseTable).holder(key, context.clock.has_reached) is not None
         return holds(context, word, key, text)
 
     with patch.object(txn, "holds", hold):

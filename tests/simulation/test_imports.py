@@ -27,5 +27,5 @@ def test_import_survives_faults_and_ends(has_fronts: bool) -> None:
 @pytest.mark.slow
 def test_key_that_expires_during_an_import_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clock, "is_due", lambda clock, expiry_ms: expiry_ms <= clock.now_ms)
-    with pytest.raises(RuleBroken, match=RULE):
+    with pytest.raises(RuleBroken, match=f"^{RULE}:"):
         World(1, IMPORTING).run(1.0)

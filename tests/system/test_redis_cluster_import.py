@@ -280,7 +280,7 @@ def test_a_server_is_followed_into_one_prepared_shard_but_not_into_two(node: Nod
 
 
 @pytest.mark.nightly
-def test_an_import_fails_if_shards_are_added_while_it_follows_into_an_unprepared_cluster(tmp_path: Path) -> None:
+def test_slots_do_not_move_while_an_import_follows_into_a_cluster_that_was_unprepared(tmp_path: Path) -> None:
     with (
         redis_server(tmp_path / "source") as source,
         ShardProcesses(tmp_path) as cluster,
@@ -290,9 +290,11 @@ def test_an_import_fails_if_shards_are_added_while_it_follows_into_an_unprepared
         following.until_it_says("in sync")
         cluster.prepare()
         cluster.start(1)
-        cluster.rebalance(2)
+        with pytest.raises(RuntimeError, match="an import has not ended"):
+            cluster.rebalance(2)
         following.terminate()
-        following.ends_with(1, "shards were added during the import")
+        following.ends_with(0, "nothing is left")
+        cluster.rebalance(2)
 
 
 @pytest.mark.nightly

@@ -29,6 +29,7 @@ from typing import Any, Final, cast
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
+from kvservice.commands.internal.importing import UNLIMITED
 from kvservice.errors import ImportRefused
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.payload import groups_of
@@ -112,7 +113,9 @@ def _run_as_import(ctx: Context, commands: list[Args]) -> list[Reply]:
     table = ctx.tables.of(ImportTable)
     table.is_in_batch = True
     try:
-        return ctx.call_all(commands)
+        # The number of failures becomes part of the state, so no node may drop a reply for lack of room.
+        with ctx.replies.replaced(UNLIMITED):
+            return ctx.call_all(commands)
     finally:
         table.is_in_batch = False
 
