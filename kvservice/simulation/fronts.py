@@ -14,7 +14,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
+from kvservice.errors import (
+    Moved,
+    NotAppliedError,
+    OutcomeUnknownError,
+    ReadOnly,
+    RedanError,
+    RequestError,
+    TransactionAborted,
+)
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.gate import Gate
 from kvservice.gateway.outbox import Outbox
@@ -30,7 +38,7 @@ from kvservice.simulation.transactors import Transactor
 RESP_CLIENTS: Final = (Client, Transactor, Scripter, Pusher, Taker, Worker, SharedConnection)
 """The clients that send only public commands, and need no more of a reply than RESP2 keeps."""
 ERRORS: Final[dict[str, type[RedanError]]] = {
-    "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved,
+    "UNKNOWN": OutcomeUnknownError, "EXECABORT": TransactionAborted, "MOVED": Moved, "READONLY": ReadOnly,
     **dict.fromkeys(("CLUSTERDOWN", "TRYAGAIN", "LOADING", "OOM", "BUSY"), NotAppliedError),
 }  # fmt: skip
 TOO_NEW: Final = "needs every member of the cluster to run a newer version"
