@@ -1,7 +1,8 @@
 """A simulated `redan import` that follows a server, and is restarted whenever it is unsure of an outcome.
 
-Each batch increments a counter whose expiry time has long passed, by a packed command or by a script, and records the
-count as its position. A restarted import takes the record over at that position, so the counter must always equal it.
+Each batch increments a counter whose expiry time has long passed, by a packed command or by a script, and records its
+number as the position. A restarted import takes the record over there. So the counter must always equal the position,
+less the scripts that were killed, which the record counts as refused.
 The other clients start once the import has begun, because it needs an empty cluster.
 
 Guarantees: a batch that is lost, repeated or finds its key expired raises `RuleBroken`, and so does a foreign write.
@@ -10,7 +11,7 @@ Guarantees: a batch that is lost, repeated or finds its key expired raises `Rule
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.internal import import_record
 from kvservice.commands.internal.import_record import BATCH, PACKED
@@ -65,8 +66,7 @@ class Importer(Client):
         if not isinstance(state, list):
             return
         if len(state) > 1:
-            position = state[4]
-            assert isinstance(position, bytes)
+            position, refused = cast("tuple[bytes, int]", state[4:6])
             begun = yield [import_record.RESUME, importer, b"server", b"source", position]
         elif self.has_begun:
             if (count := (yield [b"GET", COUNTER])) is not None and not isinstance(count, ErrorReply):
@@ -74,30 +74,31 @@ class Importer(Client):
             self.has_ended = count is None
             return
         else:
-            position = b""
+            position, refused = b"", 0
             begun = yield [import_record.BEGIN, importer, b"server", b"source", import_record.EMPTY]
         if begun != OK:
             return
         self.has_begun = True
         for number in range(int(position or 0) + 1, BATCHES + 1):
-            if not isinstance((yield self._batch(importer, number)), list):
+            if not isinstance(replies := (yield self._batch(importer, number, refused)), list):
                 return
+            refused += isinstance(replies[0], ErrorReply)
             # An END of an earlier life cannot be under way yet, so the cluster must refuse this.
             if not isinstance(written := (yield self._foreign_write()), ErrorReply):
                 raise RuleBroken(RULE, f"a write during the import answers {written!r}")
-            if (count := (yield [b"GET", COUNTER])) != b"%d" % number and not isinstance(count, ErrorReply):
+            if (count := (yield [b"GET", COUNTER])) != b"%d" % (number - refused) and not isinstance(count, ErrorReply):
                 raise RuleBroken(RULE, f"the counter is {count!r} at position {number}")
             if self._random.random() < 0.1:
                 return
         yield [import_record.END, importer]
 
-    def _batch(self, importer: bytes, number: int) -> list[bytes]:
+    def _batch(self, importer: bytes, number: int, refused: int) -> list[bytes]:
         # The lasting key keeps a delayed BEGIN from finding an empty cluster.
         commands = [[b"INCR", COUNTER], [b"PEXPIREAT", COUNTER, b"1"], [b"SET", b"imported:lasting", b"%d" % number]]
         name, inside = BATCH.growing, [PACKED, encode_commands(commands)]
         if number > 1 and self._random.random() < 0.3:
             name, inside = BATCH.scripted, _script(b"INCR")
-        return [name, importer, b"source", b"%d" % number, b"0", b"%d" % len(inside), *inside]
+        return [name, importer, b"source", b"%d" % number, b"%d" % refused, b"%d" % len(inside), *inside]
 
     def _foreign_write(self) -> list[bytes]:
         return self._random.choice(([b"DEL", COUNTER], _script(b"DEL")))
