@@ -21,6 +21,8 @@ from redan_client.stubs import kv_pb2
 
 FIRST_ANSWER_SECONDS: Final = 5.0
 """An endpoint that has never responded is probably mistyped, so do not wait for it as long as for a failover."""
+BYTES_PER_SECOND_MIN: Final = 1_000_000
+"""A long request gets more time, so that it can cross two links of 20 Mbit/s. A retry would only begin again."""
 
 
 class Target(Client):
@@ -30,7 +32,7 @@ class Target(Client):
 
     def call(self, method: str, request: Message) -> Any:
         """Return the response of a method of MigrationService. Raise RedanError."""
-        attempts, started_s = self._attempts(), monotonic()
+        attempts, started_s = self._attempts(waits=request.ByteSize() / BYTES_PER_SECOND_MIN), monotonic()
         while True:
             address = self._find(attempts)
             channel: Any = self._channel(address)  # the stubs are typed for asyncio only
