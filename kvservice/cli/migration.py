@@ -1,7 +1,7 @@
 """`redan import` and `redan export`: copy data from Redis into a running cluster, and back.
 
 Guarantees: exit codes are 0 complete, 1 failed or interrupted, 2 usage, 4 complete except for the keys that are listed
-    on standard output.
+    on standard output. For --verify, 0 means equal and 4 that the listed items differ.
 Leaves to the caller: mounting ``app``. kvservice.migration is imported only when a command runs.
 """
 
@@ -27,6 +27,7 @@ from kvservice.settings.written_text import bare
 if TYPE_CHECKING:
     from kvservice.backup.shard_sources import ShardSources
     from kvservice.migration.display import Display
+    from kvservice.migration.source import Source
     from kvservice.migration.target import Target
 
 EXIT_PARTIAL: Final = 4
@@ -54,6 +55,7 @@ def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:
         "redan import dump.rdb",
         "redan import /var/lib/redis/appendonlydir --endpoint db1:7400",
         "redan import rediss://mover@old:6380 --source-password-file secret",
+        "redan import redis://old:6379 --verify",
     ),
 )
 @connects
@@ -76,8 +78,11 @@ def import_(
             "--release-deadlines", help="Import nothing; only restore the expiry times after an import was killed."
         ),
     ] = False,
+    verify: Annotated[
+        bool, typer.Option("--verify", help="Import nothing; compare SOURCE with the cluster, and list what differs.")
+    ] = False,
     timeout: Timeout = 30.0,
-    no_follow: Annotated[bool, _source_option("--no-follow", "Copy the server's snapshot, and exit.", None)] = False,
+    no_follow: Annotated[bool, _source_option("--no-follow", "Copy the server's data once, and exit.", None)] = False,
     password_file: Annotated[
         Path | None,
         _source_option(
@@ -92,13 +97,15 @@ def import_(
 
     A running server is replicated continuously until you stop its writers and press Ctrl-C.
 
-    Keys that cannot be imported are listed, and the exit code is then 4.
+    Keys that cannot be imported, or that --verify finds different, are listed, and the exit code is then 4.
     """
     source, *more = sources or [""]
     if more and any("://" in each for each in (source, *more)):
         refuse("a server is the only SOURCE of its import; only files can be imported together")
     if bool(source) == release or (release and (flush or replace)):
         refuse("name a SOURCE, such as dump.rdb or redis://HOST:PORT; or give --release-deadlines alone")
+    if verify and (release or flush or replace or no_follow):
+        refuse("--verify changes nothing, so it takes none of --flush, --replace, --no-follow and --release-deadlines")
     from kvservice.migration.importer import Importer
     from kvservice.migration.shard_targets import read_layout
     from kvservice.migration.source import source_of
@@ -114,6 +121,10 @@ def import_(
         refuse("SOURCE is not a file; write a server as redis://HOST:PORT")
     elif any((no_follow, password_file, cacert, cert, key)):
         refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
+    paths = [Path(each) for each in (source, *more)]
+    if verify:
+        _verify(connection, timeout, server or paths)
+        return
     with _running(connection) as display, _target(connection, timeout, connection.endpoints) as target:
         importer = Importer(
             target, display, replace, flush, partial(read_layout, partial(_sources, connection, timeout)),
@@ -123,9 +134,18 @@ def import_(
             importer.release()
             display.say("all keys have their real deadlines")
             return
-        paths = [Path(each) for each in (source, *more)]
         refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)
     if refused:
+        raise typer.Exit(EXIT_PARTIAL)
+
+
+def _verify(connection: Connection, timeout: float, source: Source | list[Path]) -> None:
+    from kvservice.migration.verifier import verify
+
+    opening = partial(_sources, connection, timeout), partial(_target, connection, timeout)
+    with _running(connection) as display:
+        listed = verify(source, *opening, display)
+    if listed:
         raise typer.Exit(EXIT_PARTIAL)
 
 

@@ -27,6 +27,7 @@ from kvservice.backup.source import Source
 from kvservice.commands.internal.shard_copies import MOVING
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
+from kvservice.migration.rdb_reader import Refusal
 from kvservice.migration.rdb_writer import Format, RdbWriter, converted
 from kvservice.migration.shard_targets import Layout, holding, layout_of
 from kvservice.migration.target import Target
@@ -50,6 +51,23 @@ def export(
     display: Display,
 ) -> int:
     """Write keys and libraries to a file; return how many were listed. Raise MigrationError, RedanError, OSError."""
+    writer = write_file(open_sources, open_target, path, chosen, display, display.refusal)
+    moment = datetime.fromtimestamp(writer.stamp_ms / 1000, UTC)
+    display.say(f"wrote {path} as of {moment:%F %T} UTC; keys: {writer.keys:,}, libraries: {writer.libraries}")
+    if writer.version in LOADED_BY:
+        display.say(LOADED_BY[writer.version])
+    return writer.reported
+
+
+def write_file(
+    open_sources: Callable[[], ShardSources],
+    open_target: Callable[[Sequence[str]], Target],
+    path: Path,
+    chosen: Format,
+    display: Display,
+    report: Callable[[Refusal], None],
+) -> RdbWriter:
+    """Write the file of an export; return the writer, which knows its time and counts. Raise as ``export`` does."""
     handle, name = mkstemp(prefix=".redan-export-", dir=path.parent)
     try:
         with TemporaryFile(dir=path.parent) as commands, open(name, "r+b") as file, ExitStack() as hold:
@@ -57,7 +75,7 @@ def export(
             def hold_plan(layout: Layout) -> None:
                 hold.enter_context(holding(hold.enter_context(open_target(layout.endpoints[HOME])), layout.plan))
 
-            begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=display.refusal)
+            begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=report)
             writer = asyncio.run(_write(open_sources(), hold_plan, name, begin, display))
             file.write(writer.header)
             file.seek(0, os.SEEK_END)
@@ -70,11 +88,7 @@ def export(
     finally:
         os.close(handle)
         Path(name).unlink(missing_ok=True)
-    moment = datetime.fromtimestamp(writer.stamp_ms / 1000, UTC)
-    display.say(f"wrote {path} as of {moment:%F %T} UTC; keys: {writer.keys:,}, libraries: {writer.libraries}")
-    if writer.version in LOADED_BY:
-        display.say(LOADED_BY[writer.version])
-    return writer.reported
+    return writer
 
 
 async def _write(

@@ -7,26 +7,47 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
-from kvservice.migration.buffer import Buffer, line_at
+import hiredis
+
+from kvservice.migration.buffer import READ_BYTES, Buffer, line_at
 from kvservice.migration.command_reader import bulk_at
 from kvservice.migration.errors import MigrationError, TruncatedError
-from kvservice.protocol.encoding import encode_command
+from kvservice.protocol.encoding import encode_command, encode_commands
 from kvservice.rdb.strings import BadPayload
 
 IS_TLS: Final = {"redis": False, "valkey": False, "rediss": True, "valkeys": True}
 DEFAULT_PORT: Final = 6379
 ANSWER_SECONDS: Final = 10.0
+REPLY_SECONDS: Final = 60.0
+"""DUMP of a key of several gigabytes takes this long."""
+NOT_REDIS: Final = "it does not speak the Redis protocol"
+CLOSED: Final = "it has closed the connection"
 HINTS: Final = {
     "NOAUTH": "; give the password in --source-password-file",
-    "NOPERM": "; the user needs +psync +replconf +info",
-    "ERR unknown command": "; where replication is not offered, import an RDB file",
+    "NOPERM": "; the user needs +info +psync +replconf, or for a scan and for --verify ~* +@read +@connection +info "
+    "+time +function|list",
 }
+BUSY_STATES: Final = ("LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "ERR max number of clients")
+"""How the errors begin that say nothing about the command, and end by themselves."""
+
+
+class RefusedError(MigrationError):
+    """The source has answered a command with an error."""
+
+    def __init__(self, command: str, error: object) -> None:
+        # The error for an unknown command quotes its arguments, which may be the password.
+        self.text = str(error).partition(", with args")[0]
+        self.command = command
+        self.is_temporary = self.text.startswith(BUSY_STATES)
+        hint = next((hint for start, hint in HINTS.items() if self.text.startswith(start)), "")
+        super().__init__(f"it refuses {command}: {self.text}{hint}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +66,27 @@ class Source:
     def info(self) -> dict[str, str]:
         """Return the fields of one INFO reply. Raise MigrationError, OSError."""
         with closing(Link(self)) as link:
-            return dict(line.split(":", 1) for line in link.ask("INFO").splitlines() if ":" in line)
+            return fields_of(link.ask("INFO"))
+
+
+def fields_of(info: str) -> dict[str, str]:
+    """Return the fields of an INFO reply."""
+    return dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
+
+
+def change_count(fields: dict[str, str]) -> tuple[str | None, ...]:
+    """Return what changes in INFO with each write, but not when a key expires. A save resets the count."""
+    return tuple(map(fields.get, ("rdb_changes_since_last_save", "rdb_last_save_time")))
+
+
+def check_server(source: Source, fields: dict[str, str]) -> None:
+    """Raise MigrationError unless the server with this INFO is a Redis that has all slots. Raise OSError."""
+    if "redan_version" in fields:
+        raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
+    if fields.get("cluster_enabled") == "1":
+        with closing(Link(source)) as link:
+            if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
+                raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
 
 
 def source_of(url: str, password: str, cacert: Path | None, cert: Path | None, key: Path | None) -> Source:
@@ -116,16 +157,13 @@ class Link:
                 return self.buffer.parse(bulk_at).decode("utf-8", "replace")
             reply = self.line()
         except TruncatedError:
-            raise ConnectionResetError("it has closed the connection") from None
+            raise ConnectionResetError(CLOSED) from None
         except BadPayload:
             reply = ""
         if reply.startswith("-"):
-            # The error for an unknown command quotes its arguments, which may be the password.
-            text = reply[1:].partition(", with args")[0]
-            hint = next((hint for start, hint in HINTS.items() if text.startswith(start)), "")
-            raise MigrationError(f"it refuses {words[0]}: {text}{hint}")
+            raise RefusedError(words[0], reply[1:])
         if not reply.startswith("+"):
-            raise MigrationError("it does not speak the Redis protocol")
+            raise MigrationError(NOT_REDIS)
         return reply[1:]
 
     def line(self) -> str:
@@ -133,3 +171,46 @@ class Link:
         while not (line := self.buffer.parse(line_at)):
             pass
         return line.decode("utf-8", "replace")
+
+
+class Pipeline:
+    """A connection to the source for replies of any type. Its methods raise MigrationError and OSError."""
+
+    def __init__(self, source: Source) -> None:
+        self._socket = Link(source).socket
+        self._socket.settimeout(REPLY_SECONDS)
+        self._reader = hiredis.Reader(notEnoughData=...)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._socket.close()
+
+    def send(self, commands: Sequence[Sequence[bytes]]) -> None:
+        """Send commands without waiting for their replies."""
+        self._socket.sendall(encode_commands(commands))
+
+    def receive(self) -> Any:
+        """Return the next reply or push message. An error reply is returned as a ``hiredis.ReplyError``."""
+        try:
+            while (reply := self._reader.gets()) is ...:
+                if not (received := self._socket.recv(READ_BYTES)):
+                    raise ConnectionResetError(CLOSED)
+                self._reader.feed(received)
+        except hiredis.ProtocolError:
+            raise MigrationError(NOT_REDIS) from None
+        return reply
+
+    def reply_to(self, command: str) -> Any:
+        """Return the next reply. Raise RefusedError if it is an error."""
+        if isinstance(reply := self.receive(), hiredis.ReplyError):
+            raise RefusedError(command, reply)
+        return reply
+
+    def ask(self, command: str, *args: bytes) -> Any:
+        """Run a command and return its reply. Raise RefusedError."""
+        self.send([[*command.encode().split(), *args]])
+        return self.reply_to(command)
+
+    def info(self, *sections: bytes) -> dict[str, str]:
+        """Return the fields of one INFO reply."""
+        return fields_of(self.ask("INFO", *sections).decode("utf-8", "replace"))

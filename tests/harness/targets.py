@@ -47,6 +47,8 @@ MARKED_PATHS: Final = {
         "tests/kvservice/dispatch/slicing/test_speculator.py",
         "tests/kvservice/gateway/test_unread_replies.py",
         "tests/kvservice/migration/test_import_live.py",
+        "tests/kvservice/migration/test_import_scan.py",
+        "tests/kvservice/migration/test_verify.py",
         "tests/kvservice/process/test_value_limit.py",
         "tests/kvservice/state_machine/test_snapshot_equivalence.py",
         "tests/released/test_data_directories.py",
