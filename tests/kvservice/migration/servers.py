@@ -102,6 +102,12 @@ class Server:
         return {name: min(time, DEADLINE_MAX_MS) for name, time in zip(names, times, strict=True) if time != -1}
 
 
+def run(server: Server, commands: str) -> None:
+    """Run commands that are separated by semicolons."""
+    for command in commands.split(";"):
+        server(command)
+
+
 def paired(flat: list[Any]) -> dict[Any, Any]:
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
