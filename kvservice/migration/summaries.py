@@ -27,7 +27,7 @@ from kvservice.rdb import expiring_hashes, streams
 from kvservice.rdb.file import head_at, keys_in
 from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import reader_of
-from kvservice.structures.streams import ID_BYTES, Stream, parts_of_id, texts_in
+from kvservice.structures.streams import ID_BYTES, Group, Stream, parts_of_id, texts_in
 from replication.feature_level import NEWEST_LEVEL
 
 LIBRARIES: Final = -1
@@ -37,6 +37,8 @@ NEVER: Final = (1 << 63) - 1
 UNITS: Final = {
     "string": "bytes", "list": "elements", "set": "members", "zset": "members", "hash": "fields", "stream": "entries",
 }  # fmt: skip
+VALUE, ENTRIES_READ, CONSUMER, DELIVERIES = "value", "entries-read", "consumer", "deliveries"
+"""Kinds of details. The size of the first two is their whole content."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -49,13 +51,25 @@ class Summary(NamedTuple):
     detail: str
     """Names the detail for the user. It is empty for the key itself."""
     kind: str
+    """The type of a key, or the kind of a detail."""
     size: str
-    """For messages only: it may differ although the content is equal."""
+    """For messages. It may differ although the content is equal."""
     digest: int | None
     """None if the source's format lacks this detail."""
     expiry_ms: int
     gone_ms: int
     """When it no longer exists. A hash also ends with its last field."""
+
+
+def is_unreplicated(source: Summary | None, cluster: Summary | None) -> bool:
+    """Return whether a replica of the source could have this difference too.
+
+    Redis does not replicate a consumer that a read or claim without a result creates, nor the delivery of an entry that
+    its consumer reads again. Up to 7.2, it does not replicate entries-read.
+    """
+    if source is None or cluster is None:
+        return source is not None and source.kind == CONSUMER
+    return source.kind == ENTRIES_READ or (source.kind == DELIVERIES and int(source.size) > int(cluster.size))
 
 
 class Summarizer:
@@ -156,7 +170,9 @@ class _Collection:
                 if due_ms:
                     self._count += 1
                     self._last_element_ms = max(self._last_element_ms, due_ms)
-                    yield self._detail(f"expiring field {shown(name)}", f"{len(value):,} bytes", _digest([value]), due_ms)
+                    yield self._detail(
+                        f"expiring field {shown(name)}", f"{len(value):,} bytes", _digest([value]), due_ms
+                    )
 
     def _add_stream(self, body: bytes, *, is_last: bool) -> Iterator[Summary]:
         stream = Stream()
@@ -166,16 +182,12 @@ class _Collection:
             return
         has_counters = body[0] != streams.STREAM_5
         yield self._value("last id", _shown_id(stream.last_id))
-        counters = f"{stream.added:,} added, deleted up to {_shown_id(stream.deleted_id)}"
-        yield self._value("count of entries", counters, is_known=has_counters)
+        if has_counters:
+            yield self._value("counters", f"{stream.added:,} added and {_shown_id(stream.deleted_id)} deleted last")
+        else:
+            yield self._detail("counters", "", None)
         for name, group in stream.groups.shared.items():
-            title = f"group {shown(name)}"
-            yield self._value(title, f"delivered up to {_shown_id(group.last_id)}")
-            yield self._value(f"{title}, entries-read", str(group.read), is_known=has_counters)
-            consumers = group.consumers.shared
-            yield self._detail(f"{title}, consumers", f"{len(consumers):,}", _digest(consumers))
-            pending = ((entry_id.to_bytes(ID_BYTES), it.consumer, it.time_ms, it.times) for entry_id, it in group.pending)
-            yield self._detail(f"{title}, pending entries", f"{len(group.pending):,}", _digest(pending))
+            yield from self._of_group(f"group {shown(name)}", group)
         if (idempotence := stream.idempotence) is not None:
             for producer, ids in idempotence.producers():
                 for text, entry_id in ids.items():
@@ -183,8 +195,19 @@ class _Collection:
                     title, entry = f"idempotent id {shown(text)} of {shown(producer)}", _shown_id(entry_id)
                     yield self._detail(title, entry, _digest([entry]), due_ms)
 
-    def _value(self, name: str, text: str, *, is_known: bool = True) -> Summary:
-        return self._detail(name, text, _digest([text]) if is_known else None)
+    def _of_group(self, title: str, group: Group) -> Iterator[Summary]:
+        yield self._value(title, f"delivered up to {_shown_id(group.last_id)}")
+        yield self._value(f"{title}, entries-read", "unknown" if group.read is None else str(group.read), ENTRIES_READ)
+        for name in group.consumers.shared:
+            yield self._value(f"{title}, consumer {shown(name)}", "", CONSUMER)
+        owners = ((entry_id.to_bytes(ID_BYTES), entry.consumer) for entry_id, entry in group.pending)
+        yield self._detail(f"{title}, pending entries", f"{len(group.pending):,}", _digest(owners))
+        deliveries = ((entry_id.to_bytes(ID_BYTES), entry.time_ms, entry.times) for entry_id, entry in group.pending)
+        total = str(sum(entry.times for _entry_id, entry in group.pending))
+        yield self._detail(f"{title}, deliveries", total, _digest(deliveries))._replace(kind=DELIVERIES)
+
+    def _value(self, name: str, text: str, kind: str = VALUE) -> Summary:
+        return self._detail(name, text, _digest([text]))._replace(kind=kind)
 
 
 def _shown_id(entry_id: int) -> str:

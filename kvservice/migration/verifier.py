@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
-from itertools import groupby, islice
+from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
@@ -32,7 +32,7 @@ from kvservice.migration.rdb_reader import Part, Refusal
 from kvservice.migration.rdb_writer import Format
 from kvservice.migration.shard_targets import read_layout
 from kvservice.migration.source import Source, change_count, check_server
-from kvservice.migration.summaries import LIBRARIES, NEVER, Summarizer, Summary
+from kvservice.migration.summaries import LIBRARIES, NEVER, VALUE, Summarizer, Summary, is_unreplicated
 from kvservice.migration.target import Target
 
 SOURCE, CLUSTER = 0, 1
@@ -41,6 +41,10 @@ DETAILS_MAX: Final = 5
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 HAS_COMMANDS: Final = (
     "it has commands, which only a server can run; start Redis on it, and give --verify that server's URL"
+)
+UNREPLICATED: Final = (
+    "streams that differ only in what Redis does not send to a replica (a group's entries-read, a consumer without "
+    "pending entries, a repeated delivery to the same consumer): {:,}"
 )
 
 Row = tuple[Any, ...]
@@ -56,7 +60,10 @@ def verify(
     """Compare, and return how many keys and libraries were listed. Raise MigrationError, RedanError, OSError."""
     read_layout(open_sources)  # a wrong endpoint should not show only after the source was read
     try:
-        with TemporaryDirectory(prefix="redan-verify-") as name, closing(_Comparison(Path(name), display)) as comparison:
+        with (
+            TemporaryDirectory(prefix="redan-verify-") as name,
+            closing(_Comparison(Path(name), display)) as comparison,
+        ):
             if isinstance(source, Source):
                 with naming(source):
                     comparison.read_server(source)
@@ -130,7 +137,7 @@ class _Comparison:
     def report(self, cluster_ms: int) -> int:
         """List the differences, print the last line, and return how many keys and libraries were listed."""
         now_ms = max(self._source_ms, cluster_ms) + self._inexact_ms
-        keys = libraries = 0
+        keys = libraries = unreplicated = 0
         listed = len(self._unreadable)
         self._display.status("sorting")
         rows = self._table.execute("SELECT * FROM summaries WHERE gone_ms > ? ORDER BY db, name, detail", [now_ms])
@@ -138,12 +145,14 @@ class _Comparison:
             for (database, key), of_key in groupby(_counted(rows, advance), itemgetter(0, 1)):
                 libraries += database == LIBRARIES
                 keys += database != LIBRARIES
-                found = list(islice(_differences(of_key, self._inexact_ms), DETAILS_MAX + 1))
+                found, has_unreplicated = _differences(of_key, self._inexact_ms)
+                unreplicated += has_unreplicated and not found
                 if found and (database, key) not in self._unreadable:
                     listed += 1
-                    found[DETAILS_MAX:] = ["and more"] * (len(found) > DETAILS_MAX)
                     self._display.refusal(Refusal(None if database == LIBRARIES else database, key, "; ".join(found)))
-        result = f"different: {listed:,}" if listed else "no difference"
+        if unreplicated:
+            self._display.say(UNREPLICATED.format(unreplicated))
+        result = f"different: {listed:,}" if listed else "no other difference" if unreplicated else "no difference"
         self._display.say(f"compared keys: {keys:,}, libraries: {libraries}; {result}")
         return listed
 
@@ -161,31 +170,43 @@ def _counted(rows: sqlite3.Cursor, advance: Callable[[int], None]) -> Iterator[R
         advance(len(some))
 
 
-def _differences(rows: Iterable[Row], inexact_ms: int) -> Iterator[str]:
-    """Say how the two sides of one key differ. The key's own summaries come first."""
+def _differences(rows: Iterable[Row], inexact_ms: int) -> tuple[list[str], bool]:
+    """Return how the two sides of one key differ, and whether they differ in what Redis does not replicate."""
+    found: list[str] = []
+    has_unreplicated = False
     lacking = None
+    # The key's own summaries come first, and those of a group come before its details.
     for detail, of_detail in groupby(rows, itemgetter(2)):
-        if lacking and detail.startswith(lacking):
-            continue
         sides = {row[-1]: Summary(*row[:-1]) for row in of_detail}
-        prefix = f"{detail}: " if detail else ""
-        if len(sides) == 1:
-            [(side, summary)] = sides.items()
-            kind = f" (a {summary.kind})" if summary.kind else ""
-            yield f"{prefix}only in the {'source' if side == SOURCE else 'cluster'}{kind}"
-            if not detail:
-                return
-            lacking = f"{detail}, "
+        source, cluster = sides.get(SOURCE), sides.get(CLUSTER)
+        if source == cluster or (lacking and detail.startswith(lacking)):
             continue
-        source, cluster = sides[SOURCE], sides[CLUSTER]
-        if source.kind != cluster.kind:
-            yield _both(f"a {source.kind}", f"a {cluster.kind}")
-            return
-        if source.digest not in (None, cluster.digest):
-            sizes = f" ({_both(source.size, cluster.size)})" if source.size != cluster.size else ""
-            yield f"{prefix}the content differs{sizes}"
-        if abs(source.expiry_ms - cluster.expiry_ms) > inexact_ms:
-            yield f"{prefix}expires {_both(_shown_time(source.expiry_ms), _shown_time(cluster.expiry_ms))}"
+        if is_unreplicated(source, cluster):
+            has_unreplicated = True
+            continue
+        if source is None or cluster is None:
+            lacking, text = f"{detail}, ", f"only in the {'source' if source else 'cluster'}"
+            if not detail:
+                return [f"{text} (a {sides.popitem()[1].kind})"], False
+            found.append(f"{detail}: {text}")
+        elif source.kind != cluster.kind and not detail:
+            return [_both(f"a {source.kind}", f"a {cluster.kind}")], False
+        else:
+            found += (f"{detail}: {text}" if detail else text for text in _changes(source, cluster, inexact_ms))
+        if len(found) > DETAILS_MAX:
+            return [*found[:DETAILS_MAX], "and more"], has_unreplicated
+    return found, has_unreplicated
+
+
+def _changes(source: Summary, cluster: Summary, inexact_ms: int) -> Iterator[str]:
+    if source.digest not in (None, cluster.digest):
+        sizes = _both(source.size, cluster.size)
+        if source.kind == VALUE:
+            yield sizes
+        else:
+            yield "the content differs" + (f" ({sizes})" if source.size != cluster.size else "")
+    if abs(source.expiry_ms - cluster.expiry_ms) > inexact_ms:
+        yield f"expires {_both(_shown_time(source.expiry_ms), _shown_time(cluster.expiry_ms))}"
 
 
 def _both(of_source: str, of_cluster: str) -> str:

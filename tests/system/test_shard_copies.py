@@ -258,6 +258,9 @@ def test_the_files_of_several_primaries_are_split_by_owner_and_exported_as_one(
             slot_of(key) < SLOTS // 2 for key in keys_of(other)
         }
 
+        assert node.redan("import", *files, "--verify")[:2] == (0, "")
+        assert node.redan("import", files[0], "--verify").listed.count("only in the cluster") == 502
+
         assert node.redan("export", "--rdb", tmp_path / "dump.rdb").code == 0
         with redis_server(tmp_path) as loaded:
             assert (loaded("DBSIZE"), loaded("SCARD", "large second"), loaded("FCALL price 0")) == (1002, 20_000, 1)

@@ -30,6 +30,10 @@ from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 PROGRAM = os.environ.get("SOURCE_SERVER", REDIS_SERVER)
 RECORDED = Path(__file__).parent / "recorded"
 LIBRARY = "#!lua name=shop\nredis.register_function('price', function() return 1 end)"
+WITHOUT_REPLICATION = tuple(
+    word for name in ("PSYNC", "SYNC", "CONFIG", "DEBUG") for word in ("--rename-command", name, "")
+)
+"""The options for a server like those of managed services."""
 IDEMPOTENCE = ("idmp-duration", "idmp-maxsize", "pids-tracked", "iids-tracked")
 
 
@@ -134,12 +138,12 @@ def _stream(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 @contextmanager
-def redis_server(folder: Path, *options: str, program: Path | str | None = PROGRAM) -> Iterator[Server]:
+def redis_server(folder: Path, *options: str, program: Path | str | None = PROGRAM, port: int = 0) -> Iterator[Server]:
     """Run a redis-server that loads the files in a folder."""
     if program is None:
         pytest.skip("redis-server is not installed")
     folder.mkdir(exist_ok=True)
-    server = Server(free_ports(1)[0])
+    server = Server(port or free_ports(1)[0])
     command = [program, "--bind", "127.0.0.1", "--port", str(server.port), "--save", "", "--logfile", "redis.log"]
     if b" v=6." not in subprocess.check_output([program, "--version"]):
         command += ["--enable-debug-command", "yes"]

@@ -27,12 +27,13 @@ CASES = {
     "persisted": (f"SET {{0}} 1 PXAT {FAR_MS}", "PERSIST {0}", "at 2096-10-02T07:06:40.000Z in the source, never in"),
     "later": (f"SET {{0}} 1 PXAT {FAR_MS}", f"PEXPIREAT {{0}} {FAR_MS + 1}", "40.001Z in the cluster"),
     "entry": (STREAM, "XDEL {0} 2-1", "(2 entries in the source, 1 entries in the cluster)"),
-    "last-id": (STREAM, "XSETID {0} 9-9", "last id: the content differs (2-1 in the source, 9-9 in the cluster)"),
+    "last-id": (STREAM, "XSETID {0} 9-9", "last id: 2-1 in the source, 9-9 in the cluster"),
     "group": (STREAM, "XGROUP DESTROY {0} g", 'group "g": only in the source'),
     "position": (STREAM, "XGROUP SETID {0} g 2-1", "delivered up to 2-1 in the cluster"),
-    "consumer": (STREAM, "XGROUP CREATECONSUMER {0} g bob", 'group "g", consumers: the content differs'),
+    "consumer": (STREAM, "XGROUP CREATECONSUMER {0} g bob", 'group "g", consumer "bob": only in the cluster'),
     "acknowledged": (STREAM, "XACK {0} g 1-1", 'group "g", pending entries: the content differs (1 in'),
-    "delivered": (STREAM, "XCLAIM {0} g ann 0 1-1", 'group "g", pending entries: the content differs'),
+    "claimed": (STREAM, "XCLAIM {0} g bob 0 1-1 JUSTID", 'group "g", pending entries: the content differs'),
+    "delivered": (STREAM, "XCLAIM {0} g ann 0 1-1", 'group "g", deliveries: the content differs (1 in the source, 2'),
 }
 FIELD = f"HSET {{0}} a 1 b 2; HPEXPIREAT {{0}} {FAR_MS} FIELDS 1 a"
 FIELD_CASES = {
@@ -75,6 +76,15 @@ def test_each_kind_of_difference_is_listed_and_nothing_is_changed(node: Node, so
 def test_differences_from_newer_servers_are_listed(node: Node, tmp_path: Path, program: Path) -> None:
     with redis_server(tmp_path, program=program) as source:
         check_cases(node, source, CASES | FIELD_CASES)
+
+
+def test_what_redis_does_not_replicate_is_counted_but_not_listed(node: Node, source: Server) -> None:
+    run(source, STREAM.format("jobs"))
+    assert node.redan("import", source.url, "--no-follow").code == 0
+    run(source, "XREADGROUP GROUP g ann STREAMS jobs 0; XREADGROUP GROUP g bob STREAMS jobs 0")
+    source("XGROUP SETID jobs g 1-1 ENTRIESREAD 0")
+    ended = node.redan("import", source.url, "--verify")
+    assert (ended[:2], "consumer): 1\n" in ended.said, "no other difference" in ended.said) == ((0, ""), True, True)
 
 
 def test_libraries_are_compared(node: Node, source: Server) -> None:
