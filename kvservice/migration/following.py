@@ -1,12 +1,13 @@
 """What the import needs from a way to copy and follow a running server, and the choice of that way.
 
-``Importer.from_server`` calls ``begin``. Unless that has resumed, it gives ``first_copy`` to a Loader, and stores
+``following`` calls ``begin``. Unless that has resumed, the importer gives ``first_copy`` to a Loader, and stores
 ``progress`` in the cluster's record of the import. It then calls ``follow``, and ends the record when that returns.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import BinaryIO, Protocol
 
 from kvservice.migration.command_reader import Write
@@ -14,7 +15,8 @@ from kvservice.migration.display import Display
 from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Part
 from kvservice.migration.replica import Replica
-from kvservice.migration.source import Source
+from kvservice.migration.scanner import Scanner
+from kvservice.migration.source import RefusedError, Source
 
 
 class Follower(Protocol):
@@ -55,6 +57,28 @@ class Follower(Protocol):
         """Close the connections to the source."""
 
 
-def open_follower(source: Source, display: Display) -> Follower:
-    """Return the way in which a server is copied and followed. Raise MigrationError, OSError."""
-    return Replica(source, display)
+@contextmanager
+def following(
+    source: Source, display: Display, recorded: Progress | None, *, follows: bool
+) -> Iterator[tuple[Follower, bool]]:
+    """Begin as a replica, or to scan if the source refuses that. Yield the follower, and whether the import resumes.
+
+    Raise MigrationError, OSError.
+    """
+    with closing(Replica(source, display)) as replica:
+        try:
+            resumes = replica.begin(recorded)
+        except RefusedError as error:
+            # The texts differ between services, so any lasting error counts.
+            if error.is_temporary or error.command not in ("REPLCONF", "PSYNC"):
+                raise
+            reason = f"refuses {error.command}: {error.text}"
+        except ConnectionResetError:
+            source.info()  # raises if the connection has failed for another reason than replication
+            reason = "closes the connection of a replica"
+        else:
+            yield replica, resumes
+            return
+    display.say(f"{source} {reason}; scanning its keys instead{' and tracking their changes' if follows else ''}")
+    with closing(Scanner(source, display, follows=follows)) as scanner:
+        yield scanner, scanner.begin(recorded)

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -87,6 +87,22 @@ def check_server(source: Source, fields: dict[str, str]) -> None:
         with closing(Link(source)) as link:
             if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
                 raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
+
+
+@contextmanager
+def naming(source: Source) -> Iterator[None]:
+    """Prefix errors with the source's address."""
+    try:
+        yield
+    except MigrationError as error:
+        raise MigrationError(f"{source}: {error}") from None
+    except OSError as error:
+        hint = ""
+        if isinstance(error, (ConnectionResetError, BrokenPipeError, TimeoutError, ssl.SSLError)):
+            hint = "; a TLS port needs rediss://"
+            if source.tls is not None:
+                hint = "; check that the port has TLS, and --source-cacert, --source-cert and --source-key"
+        raise MigrationError(f"{source}: {error.strerror or error}{hint}") from None
 
 
 def source_of(url: str, password: str, cacert: Path | None, cert: Path | None, key: Path | None) -> Source:

@@ -26,12 +26,11 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.exporter import write_file
 from kvservice.migration.files import Files
-from kvservice.migration.importer import _naming as naming
 from kvservice.migration.key_reader import KeyReader, key_counts, parts_of
 from kvservice.migration.rdb_reader import Part, Refusal
 from kvservice.migration.rdb_writer import Format
 from kvservice.migration.shard_targets import read_layout
-from kvservice.migration.source import Source, change_count, check_server
+from kvservice.migration.source import Source, change_count, check_server, naming
 from kvservice.migration.summaries import LIBRARIES, NEVER, VALUE, Summarizer, Summary, is_unreplicated
 from kvservice.migration.target import Target
 

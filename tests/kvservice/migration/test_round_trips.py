@@ -24,7 +24,7 @@ from tests.harness.process import TIMEOUT_S
 from tests.kvservice.commands.makers import KEYS, Call
 from tests.kvservice.commands.newer_calls import FAMILIES
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, WIPERS, call_of
-from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, redis_server, until
+from tests.kvservice.migration.servers import LIBRARY, WITHOUT_REPLICATION, Following, Node, Server, redis_server, until
 
 pytestmark = pytest.mark.tools
 each_server = pytest.mark.parametrize("server", NEWER_SERVERS, ids=lambda server: server.name)
@@ -182,6 +182,7 @@ def test_random_commands_are_followed_and_read_from_an_append_only_directory(
             following.terminate()
             following.ends_with(0, "nothing is left")
             until_equal(node, replica)
+            assert node.redan("import", source.url, "--verify")[:2] == (0, "")
             imported("appended")
             until_equal(node, replica)
 
@@ -190,6 +191,20 @@ def test_random_commands_are_followed_and_read_from_an_append_only_directory(
         until_rewritten()
         with redis_server(imported("rewritten"), "--appendonly", "yes", program=server.path) as loaded:
             until_equal(node, loaded)
+
+
+@each_server
+def test_random_commands_are_followed_by_scanning(node: Node, tmp_path: Path, server: oracle.Server) -> None:
+    """A command that changes a key without an invalidation would leave an outdated copy."""
+    with redis_server(tmp_path, *WITHOUT_REPLICATION, program=server.path) as source:
+        fill(source, SEED + 1)
+        with Following(tmp_path, node, source.url) as following:
+            following.until_it_says("in sync")
+            fill(source, SEED + 2)
+            following.terminate()
+            following.ends_with(0, "nothing is left")
+        until_equal(node, source)
+        assert node.redan("import", source.url, "--verify").said.endswith("; no difference\n")
 
 
 LARGE_HASH = """for i = 1, 4000 do

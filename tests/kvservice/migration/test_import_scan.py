@@ -1,0 +1,168 @@
+"""A Redis that does not allow replication is scanned and followed, also where it sends no invalidation."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.kvservice.migration.servers import (
+    LIBRARY,
+    WITHOUT_REPLICATION,
+    Following,
+    Node,
+    Server,
+    redis_server,
+    run,
+    until,
+)
+from tests.kvservice.migration.test_import_live import writing
+
+READER = "ACL SETUSER reader on >secret ~* +@read +@connection +info +time +function|list"
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[Server]:
+    with redis_server(tmp_path, *WITHOUT_REPLICATION, "--databases", "20") as server:
+        yield server
+
+
+@contextmanager
+def followed(folder: Path, node: Node, source: Server, url: str = "") -> Iterator[Following]:
+    """Import until the block ends, switch, and check that both sides are equal."""
+    with Following(folder, node, url or source.url) as following:
+        following.until_it_says("in sync")
+        yield following
+        following.terminate()
+        following.ends_with(0, "nothing is left")
+    assert node.content() == source.content()
+
+
+@contextmanager
+def stopped(following: Following) -> Iterator[None]:
+    """Let the import see the commands of a block all at once."""
+    following.send_signal(signal.SIGSTOP)
+    yield
+    following.send_signal(signal.SIGCONT)
+
+
+def test_changes_in_any_database_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+    run(source, "MSET same 0 deleted 1 moved 1 renamed 1; SET persisted 1 EX 9000; SELECT 1; MSET same 1 deleted 1")
+    with followed(tmp_path, node, source) as following:
+        assert "unknown command 'PSYNC'; scanning its keys instead" in following.said
+        run(source, "INCR same; DEL deleted; SELECT 0; MOVE moved 7; RENAME renamed other; PERSIST persisted")
+        run(source, "EXPIRE same 9000; SET brief 1 PX 1; SELECT 9; RPUSH same a")
+        source("FUNCTION LOAD", LIBRARY)
+        until(lambda: node("FUNCTION LIST"))
+        source("FUNCTION DELETE shop")
+        source("FUNCTION LOAD", LIBRARY.replace("shop", "store"))
+    assert "keys: 7," in following.said
+
+
+def test_changes_of_consumer_groups_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+    source("EVAL", "for i = 1, 3000 do redis.call('XADD', 'large', i .. '-1', 'f', redis.sha1hex(i)) end", 0)
+    run(source, "XADD small 1-1 f a; XADD small 2-1 f b; XGROUP CREATE small g 0; XGROUP CREATE large g 0")
+    with followed(tmp_path, node, source):
+        source("XREADGROUP GROUP g ann COUNT 2 STREAMS small large > >")
+        until(lambda: node("EXISTS large") and node("XINFO GROUPS large") == source("XINFO GROUPS large"))
+        # The poll that copies this library also remembers the XINFO of the large stream.
+        for name in ("first", "second"):
+            source("FUNCTION LOAD REPLACE", LIBRARY.replace("price", name))
+            until(lambda name=name: name in str(node("FUNCTION LIST")))  # type: ignore[misc]
+        run(source, "XACK small g 2-1; XCLAIM large g bob 0 2-1; XGROUP CREATE small other $")
+
+
+def test_only_a_flushed_database_is_scanned_again(node: Node, source: Server, tmp_path: Path) -> None:
+    run(source, "MSET a 1 b 2 c 3 d 4; SELECT 1; MSET a 1 b 2")
+    with followed(tmp_path, node, source) as following:
+        with stopped(following):
+            run(source, "FLUSHDB; SET new 1")
+        following.until_it_says("flushed; scanning db1 again")
+
+
+@pytest.mark.parametrize("rule", ["+info", "-info +info|default"], ids=["with statistics", "without"])
+def test_swapped_databases_are_followed(node: Node, source: Server, tmp_path: Path, rule: str) -> None:
+    run(source, f"{READER} {rule}; SET a 1; SELECT 1; SET b 2")
+    with followed(tmp_path, node, source, source.url.replace("//", "//reader:secret@")):
+        source("SWAPDB 0 1")
+
+
+def test_changes_during_a_lost_connection_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
+    source("MSET a 1 b 2")
+    with followed(tmp_path, node, source) as following:
+        with stopped(following):
+            run(source, "CLIENT KILL TYPE normal; DEL a; INCR b")
+        following.until_it_says("connected again")
+
+
+def test_cluster_keeps_its_keys_if_the_source_restarts_empty(node: Node, source: Server, tmp_path: Path) -> None:
+    source("SET a 1")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        with pytest.raises(redis.ConnectionError):
+            source("SHUTDOWN NOSAVE")
+        with redis_server(tmp_path, port=source.port):
+            following.ends_with(1, "has restarted")
+    assert node("GET a") == "1"
+
+
+def test_a_killed_import_that_is_started_again_ends_equal(node: Node, source: Server, tmp_path: Path) -> None:
+    run(source, "MSET a 1 b 2; SET c 3 EX 9000")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+    run(source, "DEL a; INCR b")
+    with followed(tmp_path, node, source):
+        pass
+
+
+def test_the_switch_waits_until_the_writes_stop(node: Node, source: Server, tmp_path: Path) -> None:
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        with writing(source, "INCR counter"):
+            following.terminate()
+            following.until_it_says("still takes writes")
+        following.ends_with(0, "nothing is left")
+    assert node("GET counter") == source("GET counter")
+
+
+def test_a_large_key_that_changes_is_named_and_copied(node: Node, source: Server, tmp_path: Path) -> None:
+    source("EVAL", "for i = 1, 30000 do redis.call('SADD', 'large', redis.sha1hex(i)) end", 0)
+    with followed(tmp_path, node, source) as following:
+        source("SPOP large")
+        following.until_it_says('db0 "large" has 1,2')
+        source("SPOP large")
+
+
+def test_a_database_that_the_cluster_lacks_lists_only_its_own_keys(node: Node, source: Server, tmp_path: Path) -> None:
+    run(source, "SELECT 19; SET beyond 1; SELECT 0")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        source("SET within 1")
+        following.terminate()
+        following.ends_with(4, 'db19 "beyond"')
+    assert ("within" in following.said, "nothing is left" in following.said) == (False, False)
+
+
+@pytest.mark.parametrize("refusal", ["-psync", "-replconf", "-@admin -@dangerous +info"])
+def test_a_user_who_may_not_replicate_gets_a_scan(node: Node, tmp_path: Path, refusal: str) -> None:
+    with redis_server(tmp_path) as source:
+        run(source, f"ACL SETUSER mover on >secret ~* +@all {refusal}; SET a 1 EX 9000; SELECT 2; SADD b 1")
+        source("FUNCTION LOAD", LIBRARY)
+        node("SET mine 1")
+        ended = node.redan("import", source.url.replace("//", "//mover:secret@"), "--no-follow", "--flush")
+        assert (ended.code, "scanning its keys instead" in ended.said, "warning" in ended.said) == (0, True, False)
+        assert node.content() == source.content()
+
+
+def test_a_source_without_tracking_can_be_copied_but_not_followed(node: Node, source: Server) -> None:
+    run(source, f"{READER} -client; SET a 1")
+    node("SET mine 1")
+    url = source.url.replace("//", "//reader:secret@")
+    ended = node.redan("import", url, "--flush")
+    assert (ended.code, "pass --no-follow" in ended.said, node("KEYS *")) == (1, True, ["mine"]), ended
+    assert node.redan("import", url, "--no-follow").code == 0
+    assert node("MGET a mine") == ["1", "1"]
