@@ -216,6 +216,9 @@ def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) ->
         ):
             ended = node.redan("import", f"{start}127.0.0.1:{port}", "--no-follow", *more)
             assert (ended.code, cause in ended.said, "s3cr" in ended.said) == (code, True, False), ended
+        source("ACL SETUSER idle ~* +@read +@connection +time +function|list")
+        for option, text in (("--verify", "no difference"), ("--no-follow", "exists already")):
+            assert text in "".join(node.redan("import", f"rediss://idle:s3cr%2Ft@127.0.0.1:{port}", option, *tls)[1:])
     assert "a node of Redan" in node.redan("import", node.url, "--flush").said
     assert node("GET greeting") == "hello"
 

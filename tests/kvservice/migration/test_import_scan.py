@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from kvservice.migration.display import Display
+from kvservice.migration.source import Pipeline
 from tests.kvservice.migration.servers import (
     LIBRARY,
     WITHOUT_REPLICATION,
@@ -84,11 +86,47 @@ def test_only_a_flushed_database_is_scanned_again(node: Node, source: Server, tm
         following.until_it_says("flushed; scanning db1 again")
 
 
-@pytest.mark.parametrize("rule", ["+info", "-info +info|default"], ids=["with statistics", "without"])
-def test_swapped_databases_are_followed(node: Node, source: Server, tmp_path: Path, rule: str) -> None:
-    run(source, f"{READER} {rule}; SET a 1; SELECT 1; SET b 2")
+def test_swapped_databases_are_followed_by_a_user_who_may_only_read(node: Node, source: Server, tmp_path: Path) -> None:
+    run(source, f"{READER}; SET a 1; SELECT 1; SET b 2")
     with followed(tmp_path, node, source, source.url.replace("//", "//reader:secret@")):
         source("SWAPDB 0 1")
+
+
+def test_a_source_whose_info_counts_neither_writes_nor_commands_is_followed(
+    node: Node, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    info, say = Pipeline.info, Display.say
+
+    def short_info(pipeline: Pipeline, *sections: bytes) -> dict[str, str]:
+        return {name: text for name, text in info(pipeline, *sections).items() if not name.startswith(("rdb_", "cmd"))}
+
+    def act_on(display: Display, text: str) -> None:
+        say(display, text)
+        if text.startswith("in sync"):
+            source("SWAPDB 0 1")
+            signal.raise_signal(signal.SIGTERM)
+        elif text.startswith("switching"):
+            source("SET late 1")
+
+    run(source, "SET a 1; SELECT 1; SET b 2")
+    monkeypatch.setattr(Pipeline, "info", short_info)
+    monkeypatch.setattr(Display, "say", act_on)
+    ended = node.redan("import", source.url)
+    assert (ended.code, "still takes writes" in ended.said) == (0, True), ended
+    assert node.content() == source.content()
+
+
+def test_the_switch_fails_if_a_replica_of_the_source_was_promoted(node: Node, tmp_path: Path) -> None:
+    with redis_server(tmp_path) as source:
+        source(READER)
+        with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
+            replica(READER)
+            until(lambda: "state=online" in source("INFO replication"))
+            with Following(tmp_path, node, source.url.replace("//", "//reader:secret@")) as following:
+                following.until_it_says("in sync")
+                run(replica, "REPLICAOF NO ONE; SET missed 1")
+                following.terminate()
+                following.ends_with(1, "has become a primary")
 
 
 def test_changes_during_a_lost_connection_are_followed(node: Node, source: Server, tmp_path: Path) -> None:
@@ -166,3 +204,11 @@ def test_a_source_without_tracking_can_be_copied_but_not_followed(node: Node, so
     assert (ended.code, "pass --no-follow" in ended.said, node("KEYS *")) == (1, True, ["mine"]), ended
     assert node.redan("import", url, "--no-follow").code == 0
     assert node("MGET a mine") == ["1", "1"]
+
+
+@pytest.mark.parametrize("command", ["REPLCONF", "PSYNC"])
+def test_a_source_that_hangs_up_on_a_replica_gets_a_scan(node: Node, tmp_path: Path, command: str) -> None:
+    with redis_server(tmp_path, "--rename-command", command, "", "--rename-command", "QUIT", command) as source:
+        source("SET a 1")
+        ended = node.redan("import", source.url, "--no-follow")
+        assert (ended.code, "scanning its keys instead" in ended.said, node("GET a")) == (0, True, "1"), ended
