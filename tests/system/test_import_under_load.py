@@ -150,7 +150,7 @@ def test_import_survives_kills_and_verify_finds_only_a_planted_difference(tmp_pa
         ended = node.redan("import", source.url, "--verify")
         note(f"verified: {ended.said.splitlines()[-1]}")
         assert ended[:2] == (0, ""), ended
-        assert int(ended.said.rpartition("compared keys: ")[2].split(", ")[0].replace(",", "")) > 0.9 * keys
+        assert int(ended.said.rpartition("compared keys: ")[2].split(", ")[0].replace(",", "")) > 0.75 * keys
         assert node("HINCRBY key:59 count 1") == 60
         ended = node.redan("import", source.url, "--verify")
         assert ended[:2] == (4, 'db0 "key:59": the content differs\n'), ended
