@@ -75,7 +75,7 @@ def import_(
     release: Annotated[
         bool,
         typer.Option(
-            "--release-deadlines", help="Import nothing; only restore the expiry times after an import was killed."
+            "--release-deadlines", help="Import nothing; only end an import that was killed, so that keys expire again."
         ),
     ] = False,
     verify: Annotated[
@@ -132,7 +132,7 @@ def import_(
         )  # fmt: skip
         if release:
             importer.release()
-            display.say("all keys have their real deadlines")
+            display.say("no import is running, and all keys have their real deadlines")
             return
         refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)
     if refused:
