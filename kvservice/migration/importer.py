@@ -16,7 +16,6 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from ssl import SSLError
 from tempfile import TemporaryFile
 from time import monotonic
 from typing import Final, NamedTuple
@@ -27,13 +26,13 @@ from kvservice.migration import memory_estimate, record
 from kvservice.migration.display import Display
 from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
-from kvservice.migration.following import Follower, open_follower
+from kvservice.migration.following import Follower, following
 from kvservice.migration.loader import Loader, release_deadlines
 from kvservice.migration.rdb_reader import Library
 from kvservice.migration.record import Progress
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
-from kvservice.migration.source import Source
+from kvservice.migration.source import Source, naming
 from kvservice.migration.target import Target
 from kvservice.state_machine.shard_plan import HOME
 from redan.migration.v1 import migration_pb2 as pb
@@ -140,9 +139,9 @@ class Importer:
         recorded = None
         if cluster.running is not None and not self.flushes:
             recorded = Progress(cluster.running.progress.source_id, cluster.running.progress.position)
-        with _naming(source), closing(open_follower(source, self.display)) as follower, ExitStack() as stack:
+        with naming(source), ExitStack() as connections, ExitStack() as stack:
             needed_bytes = memory_estimate.bytes_of_server(source.info())
-            resumes = follower.begin(recorded)
+            follower, resumes = connections.enter_context(following(source, self.display, recorded, follows=follows))
             # A followed server fills an empty cluster, so a key can only replace an earlier version of itself.
             job = _Job(follows, self.replaces or follows, self.flushes, needed_bytes, str(source) if follows else "")
             job.progress = recorded if recorded and resumes else Progress(follower.progress.source_id, "")
@@ -354,22 +353,6 @@ def _end_records(targets: dict[int, Target], importer: str = "") -> None:
     # Shard 0 comes last: its record keeps the slots from moving, and is the one that the next import looks at.
     for _number, target in sorted(targets.items(), reverse=True):
         record.end(target, importer)
-
-
-@contextmanager
-def _naming(source: Source) -> Iterator[None]:
-    """Prefix errors with the source's address."""
-    try:
-        yield
-    except MigrationError as error:
-        raise MigrationError(f"{source}: {error}") from None
-    except OSError as error:
-        hint = ""
-        if isinstance(error, (ConnectionResetError, BrokenPipeError, TimeoutError, SSLError)):
-            hint = "; a TLS port needs rediss://"
-            if source.tls is not None:
-                hint = "; check that the port has TLS, and --source-cacert, --source-cert and --source-key"
-        raise MigrationError(f"{source}: {error.strerror or error}{hint}") from None
 
 
 def _switch_on_signal(follower: Follower) -> None:

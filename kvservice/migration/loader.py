@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, groupby
 from operator import itemgetter
 from time import time_ns
@@ -83,6 +83,11 @@ class Loader:
         self.recorded = NOWHERE
         """What the cluster's record holds."""
         self.keys = self.libraries = self.commands = self.expired = self.refused = 0
+
+    @cached_property
+    def databases(self) -> int:
+        """How many databases the cluster has."""
+        return len(self._target.key_counts())
 
     def add(self, part: Part | list[Write]) -> None:
         """Send a part of an RDB file or a transaction, now or with a later batch."""

@@ -27,7 +27,7 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import CannotResumeError, MigrationError, TruncatedError
 from kvservice.migration.loader import Loader, Progress
 from kvservice.migration.rdb_reader import Part, RdbReader
-from kvservice.migration.source import Link, Source
+from kvservice.migration.source import Link, RefusedError, Source, check_server
 from kvservice.migration.switch import Switch
 from kvservice.rdb.file import fixed
 
@@ -85,13 +85,8 @@ class Replica:
     def begin(self, recorded: Progress | None) -> bool:
         """Ask the source to continue at the recorded offset, or else for a full synchronization."""
         fields = self._source.info()
-        if "redan_version" in fields:
-            raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
+        check_server(self._source, fields)
         self.is_of_cluster = fields.get("cluster_enabled") == "1"
-        if self.is_of_cluster:
-            with closing(Link(self._source)) as link:
-                if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
-                    raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
         self._watch_failover(fields)
         self._switch.note(fields)
         if recorded is not None and (position := POSITION.fullmatch(recorded.position)):
@@ -106,7 +101,7 @@ class Replica:
             reply = self._psync("?", -1)
         answer = FULL_SYNC.match(reply)
         if answer is None:
-            raise MigrationError("it does not answer PSYNC as Redis does")
+            raise RefusedError("PSYNC", "it does not answer as Redis does")
         self._replication_id, self._offset = answer[1], int(answer[2])
         return False
 

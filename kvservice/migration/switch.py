@@ -20,7 +20,7 @@ from typing import Final
 
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
-from kvservice.migration.source import Source
+from kvservice.migration.source import Source, change_count
 
 REPLICA: Final = re.compile(r"ip=([^,\s]{1,100}),port=([1-9]\d{0,4}),state=(\w+)(?:.*,lag=(\d+))?")
 """INFO's line about a replica. An import announces no port."""
@@ -84,10 +84,7 @@ class Switch:
         if not is_switching:
             return False
         self._check_role(fields)
-        before, self._changes = (
-            self._changes,
-            tuple(map(fields.get, ("rdb_changes_since_last_save", "rdb_last_save_time"))),
-        )
+        before, self._changes = self._changes, change_count(fields)
         if not before:
             self._display.say("switching: waiting for one second without writes; press Ctrl-C again to give up")
         elif before == self._changes:
