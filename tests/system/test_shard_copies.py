@@ -265,6 +265,9 @@ def test_the_files_of_several_primaries_are_split_by_owner_and_exported_as_one(
         with redis_server(tmp_path) as loaded:
             assert (loaded("DBSIZE"), loaded("SCARD", "large second"), loaded("FCALL price 0")) == (1002, 20_000, 1)
             assert len(loaded.content()["databases"]["3"]) == 2
+            loaded("ACL SETUSER default -psync")
+            assert "scanning" in node.redan("import", loaded.url, "--no-follow", "--flush").said
+            assert node.redan("import", loaded.url, "--verify")[:2] == (0, "")
 
 
 def test_a_hold_keeps_the_plan_and_a_shard_refuses_foreign_keys(cluster: ShardProcesses) -> None:

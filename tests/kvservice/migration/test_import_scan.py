@@ -154,7 +154,7 @@ def test_a_killed_import_that_is_started_again_ends_equal(node: Node, source: Se
         following.until_it_says("in sync")
     run(source, "DEL a; INCR b")
     with followed(tmp_path, node, source):
-        pass
+        assert node.redan("import", source.url, "--verify")[:2] == (0, "")
 
 
 def test_the_switch_waits_until_the_writes_stop(node: Node, source: Server, tmp_path: Path) -> None:
