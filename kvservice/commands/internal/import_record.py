@@ -29,6 +29,7 @@ from typing import Any, Final, cast
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
+from kvservice.commands.internal.importing import UNLIMITED
 from kvservice.errors import ImportRefused
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.payload import groups_of
@@ -112,7 +113,9 @@ def _run_as_import(ctx: Context, commands: list[Args]) -> list[Reply]:
     table = ctx.tables.of(ImportTable)
     table.is_in_batch = True
     try:
-        return ctx.call_all(commands)
+        # The number of failures becomes part of the state, so no node may drop a reply for lack of room.
+        with ctx.replies.replaced(UNLIMITED):
+            return ctx.call_all(commands)
     finally:
         table.is_in_batch = False
 
@@ -166,8 +169,9 @@ def _open(ctx: Context, _args: Args) -> Reply:
 @command.internal(CLOSE, 4, "write", level=5, changes_only_tables=True)
 def _close(ctx: Context, args: Args) -> Reply:
     table = ctx.tables.of(ImportTable)
-    assert table.running is not None, "the batch has checked its importer"
     table.is_in_batch = False
+    if table.running is None:
+        return OK
     source_id = bytes(args[1]) or table.running.source_id
     table.set(table.running._replace(source_id=source_id, position=bytes(args[2]), refused=int(args[3])))
     return OK
