@@ -49,8 +49,7 @@ class CutOffDetector:
             status.is_cut_off = False
             return
         if not self._due_at_ms:
-            # An operator who lets commands wait longer for a leader wants their connections to last as long.
-            self._due_at_ms = max(config.cut_off_after_ms, config.leader_wait_ms, config.outcome_timeout_ms)
+            self._due_at_ms = config.closes_clients_after_ms
             # The leader was still known in the ticks before the last one.
             return
         self._leaderless_ms += ticks * TICK_MS

@@ -25,6 +25,7 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.deferred import answered_instead
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.dispatch.plain_port import refusal_on_plain_port
 from kvservice.dispatch.replica import Replica
@@ -209,7 +210,7 @@ class Admitter:
             if type(args) is Whole:
                 self._watches.forget(args.watch)
         self._replica.stats.rejected(spec, error)
-        return ANSWERED, answered(ErrorReply(error))
+        return ANSWERED, answered_instead(args, ErrorReply(error))
 
     def _defect(self, spec: CommandSpec, error: Exception) -> InternalError:
         """Log a bug that occurred before a command ran, and return the error for its client."""

@@ -18,7 +18,8 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from kvservice.dispatch.admission import ANSWERED, answered
+from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.deferred import answered_instead
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.dispatch.unfolding import unfolded
 from kvservice.errors import LeadershipLost, RedanError
@@ -97,10 +98,10 @@ class Call(Struct, frozen=True):
         return self._refused_to(max((at + 1 for at, spec in enumerate(self.specs) if spec.is_write), default=0), error)
 
     def _refused_to(self, end: int, error: RedanError) -> Call:
-        reply = answered(ErrorReply(error))
+        reply = ErrorReply(error)
         specs = [ANSWERED] * end + self.specs[end:]
         commands = [
-            args if spec is ANSWERED else reply
+            args if spec is ANSWERED else answered_instead(args, reply)
             for spec, args in zip(self.specs[:end], self.commands[:end], strict=True)
         ] + self.commands[end:]
         return replace(self, specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)

@@ -2,30 +2,42 @@
 
 ``NodeCommands`` is also what the handlers get as ``call.service``: it implements ``ServicePort`` of node/ports.
 
-Guarantees: while a command's reply is outstanding, the later commands of its session are held.
-Leaves to the caller: admission, and running a command only when nothing of its session is pending.
+In a pipeline, some node commands *join the call* of the data commands around them, so that all share a log entry:
+
+    independent commands    run at once, and the call carries their replies (node/commands/pipelining)
+    SELECT                  the same, but it begins a new call if it changes the database
+    CLIENT REPLY            runs when the replies before it have been delivered (dispatch/deferred)
+    SUBSCRIBE, UNSUBSCRIBE  the call carries their reports to the log (dispatch/clients/pubsub)
+
+Guarantees: while the reply of a command that is served alone is outstanding, its session's later commands are held.
+Leaves to the caller: admission, and calling ``serve`` only when nothing of the session is pending.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from time import perf_counter_ns
 
+from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction
-from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.clients.pubsub import SUBSCRIBING, PubSub
 from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWait
 from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.deferred import Deferred
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.host import ScriptHost
-from kvservice.errors import Unblocked
-from kvservice.node.ports import ServerCall, ServicePort
+from kvservice.errors import RedanError, Unblocked
+from kvservice.node.commands.pipelining import independent_commands
+from kvservice.node.ports import ServerCall, ServerHandler, ServicePort
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.session import Hold, Session
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.protocol.session import Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from replication.feature_level import LEVEL_5
 
 
 class NodeCall:
@@ -52,6 +64,7 @@ class NodeCommands:
         self._pubsub = pubsub
         self._monitors = monitors
         self._tracking = tracking
+        self._independent = independent_commands(replica.table)
         self.scripts = ScriptHost(replica, monitors, partial(NodeCall, self, replica.this_node))
         # The members of ServicePort that another object implements as they are.
         self.ask = replica.client.ask
@@ -75,6 +88,70 @@ class NodeCommands:
             self._hold(call, reply)
             return False
         return self._answer(call, reply)
+
+    def is_independent(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a node command may run while any earlier commands of its session are pending."""
+        if session.kind != "normal" or session.is_monitor:
+            return False
+        if spec.name == "client|caching":
+            # With shards, it closes a connection to the plain port.
+            return session.routing is not Routing.RELAYED or self._replica.this_node.shard_map.plan is None
+        return spec in self._independent or (spec.name == "select" and not changes_database(session, spec, args))
+
+    def may_join_call(
+        self, session: Session, spec: CommandSpec, args: Args, *, is_first: bool, has_scripts: bool
+    ) -> bool:
+        """Return whether a node command of a pipeline is to join the call that is being collected.
+
+        ``is_first``: all earlier commands are answered. ``has_scripts``: the call may contain scripts.
+        """
+        replica = self._replica
+        router, status = replica.router, replica.status
+        if not session.may_subscribe or session.is_monitor:
+            return not is_first and self.is_independent(session, spec, args)
+        if spec.name in SUBSCRIBING:
+            # The report is a write that skips admission. Beside a script it would run on a draft, and not take effect.
+            is_limited = status.refusal is not None or status.is_cut_off or replica.pauses.is_paused
+            may_write = router.may_write(session) and not (has_scripts or is_limited or status.is_log_behind())
+            return may_write and self._pubsub.may_join_call(session, spec, args)
+        if is_first:
+            return False
+        if changes_database(session, spec, args):
+            # Below level 5, a leader that holds a client's forwarded calls runs them all in the database of the last.
+            is_kept_apart = replica.machine.level >= LEVEL_5 and not session.has_command_batches
+            return is_kept_apart and session.may_enter(router.lanes.reads)
+        return spec.name == "client|reply" or self.is_independent(session, spec, args)
+
+    def join_call(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> tuple[CommandSpec, Args]:
+        """Begin or run a node command that does not wait, and return what stands for it in the call."""
+        if spec.name in SUBSCRIBING:
+            self._replica.stats.ran(spec, 1, 0, 0)
+            return self._pubsub.join_call(session, spec, args)
+        if spec.name == "client|reply":
+            session.deferred += 1
+            return ANSWERED, Deferred(answered(OK), partial(self._serve_at_turn, session, spec, args))
+        reply = self._run(NodeCall(self, self._replica.this_node, session), spec, args, arrived_ns)
+        assert not isinstance(reply, Pending), "an independent command must answer at once"
+        return ANSWERED, answered(reply)
+
+    def _serve_at_turn(self, session: Session, spec: CommandSpec, args: Args, _reply: Reply) -> bool:
+        self.serve(session, spec, args, perf_counter_ns())
+        return True
+
+    def run_for_peer(self, args: Args) -> Pending:
+        """Run a CLIENT command that another node has admitted. That node counts it and shows it to monitors."""
+        replica, pending = self._replica, Pending()
+        session = replica.client.new_session(0)
+        session.is_for_peer = True
+        try:
+            run: ServerHandler = replica.table.spec_for(args).run
+            reply = run(NodeCall(self, replica.this_node, session), args)
+        except RedanError as error:
+            reply = ErrorReply(error)
+        if isinstance(reply, Pending):
+            return reply
+        pending.resolve(reply)
+        return pending
 
     def adopt_pop(self, session: Session, text: bytes, snapshots: int) -> Session:
         """Block a client whose pop the front has batched as the REDAN.WAIT in ``text``; return the wait's session."""
@@ -151,3 +228,8 @@ class NodeCommands:
         self._monitors.remove(session)
         if session.tracking is not None:
             self.track(session, None)
+
+
+def changes_database(session: Session, spec: CommandSpec, args: Args) -> bool:
+    """Return whether a command is a SELECT of anything but the session's current database."""
+    return spec.name == "select" and args[1] != b"%d" % session.db

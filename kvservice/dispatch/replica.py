@@ -98,7 +98,7 @@ class Replica:
         self.stats = stats
         self.connections: ConnectionsPort
         self.status = status = ReplicaStatus()
-        self.ids = ids = UniqueIds(config.name)
+        self.ids = ids = UniqueIds(config.name, config.shard)
         self.timers = timers = Timers(call_soon, call_later, now, lambda: self.runner.wall_clock_ms())
         self.client = client = InternalClient(ids, self._submit)
         self._tables_of_waiting = machine.tables.of(Subscriptions), machine.tables.of(BlockedClientTable)
@@ -197,16 +197,25 @@ class Replica:
     # -- running and proposing ----------------------------------------------------------------------------------------
 
     def dispatch(
-        self, session: Session, specs: list[CommandSpec], commands: list[Args], arrived_ns: int, payload: bytes = b""
+        self,
+        session: Session,
+        specs: list[CommandSpec],
+        commands: list[Args],
+        arrived_ns: int,
+        payload: bytes = b"",
+        *,
+        is_alone: bool = False,
     ) -> None:
         """Run or propose admitted data commands as one call. Refused commands stand among them as ``ANSWERED``.
 
-        ``payload`` is the RESP of the writes, if the caller has it.
+        ``payload`` is the RESP of the writes, if the caller has it. ``is_alone``: the caller holds the session until
+        the call is answered, so it may run as a long read, which later calls could overtake.
         """
         if not commands:
             return
         session.last_command = specs[-1].name
-        call = Call(session, session.db, specs, commands, arrived_ns, specs[0] if len(specs) == 1 else None)
+        has_one_spec = len(specs) == 1 and (is_alone or not specs[0].may_be_long(commands[0]))
+        call = Call(session, session.db, specs, commands, arrived_ns, specs[0] if has_one_spec else None)
         if payload:
             self.router.enqueue(call, payload)
         elif (call.spec is None and call.has_scripts) or (call.spec is not None and call.spec.is_script):

@@ -6,13 +6,18 @@ Each part gets those that it needs in its constructor, so that none has to impor
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from hashlib import sha256
+from typing import Final, NamedTuple
 
 from kvservice.errors import Loading, RedanError
 from kvservice.node.memory_budget import LOG_BYTES_MAX
 from kvservice.node.starting import StartingNode
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from replication.node import Node
+
+FIRST_SESSION_IDS: Final = range(1 << 48, 1 << 52)
+"""Where the session ids of a process may begin. They lie far above those of version 0.2.0, which counts from 1, and
+stay below 2^53, so that JavaScript's numbers hold them."""
 
 
 class ReplicaStatus:
@@ -77,10 +82,16 @@ class Timers(NamedTuple):
 
 
 class UniqueIds:
-    """Session ids, and the names under which the replicated state knows this node's watches, waits and lock calls."""
+    """Session ids, and the names under which the replicated state knows this node's watches, waits and lock calls.
 
-    def __init__(self, node_name: str) -> None:
-        self._last_session_id = self._last_name = 0
+    A node accepts clients before it can reach the others, so the nodes cannot agree on ranges of session ids. Instead,
+    each run of a process counts up from a hash of its identity. Two runs that issue a billion ids each have one in
+    common with a probability of 1 in 2 million, and the two sessions would still have to be open at the same time.
+    """
+
+    def __init__(self, node_name: str, shard: int = 0) -> None:
+        self._shard = shard
+        self._last_name = 0
         self.begin_incarnation(node_name, 0)
 
     def begin_incarnation(self, node_name: str, number: int) -> None:
@@ -89,6 +100,8 @@ class UniqueIds:
         """The prefix of all names that this node has ever issued."""
         self.incarnation = b"%b%d%b" % (self.node, number, SEPARATOR)
         """The prefix of the names that this run of the process issues."""
+        digest = sha256(b"%b%d" % (self.incarnation, self._shard)).digest()
+        self._last_session_id = FIRST_SESSION_IDS[int.from_bytes(digest) % len(FIRST_SESSION_IDS)]
 
     def new_name(self) -> bytes:
         """Return a name that no node of the cluster has used before."""
@@ -96,6 +109,6 @@ class UniqueIds:
         return self.incarnation + b"%d" % self._last_name
 
     def next_session_id(self) -> int:
-        """Return a session id that is greater than all earlier ones."""
+        """Return a session id that is greater than all earlier ones of this run."""
         self._last_session_id += 1
         return self._last_session_id

@@ -392,6 +392,7 @@ class Connection(Session, asyncio.Protocol):
     def add_pending_batches(self, count: int, is_round: bool, are_scripts: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
         lanes = self._connections.replica.router.lanes
+        self.has_command_batches = True
         self.add_pending(NO_LANE if are_scripts else lanes.reads if is_round else lanes.writes, count)
 
     def count_scripts(self) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from hashlib import sha1
 from typing import NamedTuple
 
-from kvservice.node.components import GroupPort, MemberView, PeerView, Sighting
+from kvservice.node.components import GroupPort, MemberView, Sighting
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.session import Routing, Session
 
@@ -29,6 +29,14 @@ class Shape(NamedTuple):
 
     master: MemberView
     replicas: list[MemberView]
+
+
+class ShownReplica(NamedTuple):
+    """Another member as a replica of this node. Every member accepts writes, so each shows itself as a master."""
+
+    endpoint: Endpoint
+    offset: int
+    is_loading: bool
 
 
 def is_clustered(node: ThisNode, session: Session | None = None) -> bool:
@@ -79,10 +87,17 @@ def sighting_of(node: ThisNode, member: MemberView) -> Sighting:
     return node.group.sighting(member.name)
 
 
-def followers(group: GroupPort) -> list[tuple[Endpoint, PeerView]]:
-    """Return the active followers with their client addresses; empty unless this node is the leader."""
-    endpoints = {member.name: endpoint_of(member.resp_address) for member in group.members()}
-    return [(endpoints[peer.name], peer) for peer in group.peers() if peer.is_active and peer.name in endpoints]
+def replicas_of(node: ThisNode) -> list[ShownReplica]:
+    """Return what INFO and ROLE show as this node's replicas: the other members that are up, which WAIT counts."""
+    group = node.group
+    if not group.is_master:
+        return []
+    loading = {peer.name for peer in group.peers() if peer.state == "snapshot"}
+    return [
+        ShownReplica(endpoint_of(member.resp_address), seen.index, member.name in loading)
+        for member in sorted(group.members())
+        if member.name != node.config.name and (seen := group.sighting(member.name)).is_active
+    ]
 
 
 def node_id(cluster_id: str, name: str) -> str:

@@ -23,7 +23,7 @@ from kvservice.keyspace.lazy_free import freed_count
 from kvservice.node.acl.checks import CHANNEL as OF_CHANNEL
 from kvservice.node.acl.checks import COMMAND, KEY
 from kvservice.node.acl.log import AUTH
-from kvservice.node.cluster_shape import followers, is_clustered, mode_of, shard_id
+from kvservice.node.cluster_shape import is_clustered, mode_of, replicas_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
@@ -326,7 +326,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                                  "master_last_io_seconds_ago": -1, "master_sync_in_progress": 0,
                                  "slave_read_only": 1}.items()
         ),
-        Figure("connected_slaves", lambda r: len(followers(r.node.group))),
+        Figure("connected_slaves", lambda r: len(replicas_of(r.node))),
         LabeledFigure("slave", "number", Reading.followers),
         *_always("no-failover", "master_failover_state"),
         Figure("master_replid", lambda r: shard_id(r.node.group) if r.node.group.cluster_id else r.node.run_id),

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
-from kvservice.node.cluster_shape import followers
+from kvservice.node.cluster_shape import replicas_of
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
 from kvservice.protocol.session import SESSION_BYTES, Session
@@ -145,16 +145,16 @@ class Reading:
     # -- once for each label -----------------------------------------------------------------------------------------
 
     def followers(self) -> Mapping[str, Parts]:
-        """Return the leader's followers as the ``slaveN`` fields of INFO."""
+        """Return the other members as the ``slaveN`` fields of INFO."""
         return {
             str(number): {
                 "ip": host,
                 "port": port,
-                "state": "send_bulk" if peer.state == "snapshot" else "online",
-                "offset": peer.match_index,
+                "state": "send_bulk" if is_loading else "online",
+                "offset": offset,
                 "lag": 0,
             }
-            for number, ((host, port), peer) in enumerate(followers(self.node.group))
+            for number, ((host, port), offset, is_loading) in enumerate(replicas_of(self.node))
         }
 
     def members(self, *, is_voter: bool) -> str:

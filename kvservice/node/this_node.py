@@ -119,6 +119,8 @@ class ThisNode:
         self.await_users: Callable[[int, Callable[[], None]], None] = lambda _revision, then: then()
         self.await_users_in_shard: Callable[[int, Callable[[], None]], None] = self.await_users
         """These call back when all nodes, or those of this shard, have a revision of the users (cluster/user_sync)."""
+        self.ask_members: Callable[[Args, bool, Callable[[list[Reply]], None]], None] = _ask_nobody
+        """Runs a CLIENT command on the other members, and with True on this node too (cluster/client_requests)."""
         self._own_settings: dict[str, str] = {}
         """This node's own values of the settings that the cluster overrides, by their Redis names."""
 
@@ -216,3 +218,7 @@ class ThisNode:
 
 def _refuse_rdb(_session: Session) -> Pending:
     raise Loading
+
+
+def _ask_nobody(_args: Args, _includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
+    answered([])

@@ -28,6 +28,7 @@ import uvloop
 
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
+from kvservice.cluster.client_requests import ClientRequests
 from kvservice.cluster.group import RaftGroup
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.opening import open_directory
@@ -182,6 +183,7 @@ class Server:
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
         self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
         UserSync(self.replica.this_node, self.members, self.peers)
+        ClientRequests(self.connections, self.members, self.peers)
         vitals = self.vitals = Vitals(
             self.replica, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )

@@ -95,6 +95,8 @@ class Session:
     """Whether the session is a gRPC or HTTP call, which brings its own credentials."""
     is_proxy = False
     """Whether the session works for clients that have sessions of their own, here or on another shard."""
+    is_for_peer = False
+    """Whether it runs a CLIENT command that another node has sent, and which is therefore not passed on."""
     rechecks: tuple[Callable[[Session], None], ...] = ()
     """Each ends a wait or a stream of the session if its user is no longer allowed to begin it."""
     is_tls = False
@@ -145,7 +147,12 @@ class Session:
         self.takes_fast_path_but_for_rights = True
         """The same without the ACL condition, because the compiled front checks ACLs itself."""
         self.subscribed_names: dict[bytes, None] = {}
-        """The subscribed channels and patterns, each prefixed with a letter for its type (tables/subscriptions)."""
+        """The subscribed channels and patterns, each prefixed with a letter for its type (tables/subscriptions).
+
+        They change as soon as a command is admitted, because the admission of the next one depends on them.
+        """
+        self.expects_messages = False
+        """Whether the client has subscriptions according to the replies that it has been sent."""
         self.shard_channel_count = 0
         """How many of those are shard channels (SSUBSCRIBE)."""
         self.tracking: TrackingMode | None = None
@@ -178,6 +185,10 @@ class Session:
         """
         self.forwarded_calls = 0
         """How many of those are being forwarded (dispatch/forwarding)."""
+        self.has_command_batches = False
+        """Whether some of them may be in batches of the compiled front, which take their database from ``db``."""
+        self.deferred = 0
+        """How many of the admitted commands are still to be completed at their turn (dispatch/deferred)."""
         self.lane = NO_LANE
         """The route that the pending submissions have taken. Meaningless if there are none."""
         self.is_in_doubt = False

@@ -195,6 +195,11 @@ class Config(BaseModel):
         "members there are, which suits ordinary clients; yes = as a cluster, even if it is alone; no = as a cluster "
         "only if there are several members. Use the same on every node.",
     )  # fmt: skip
+    client_scope: Literal["node", "cluster"] = _node(
+        "node", "Which connections CLIENT LIST, KILL, PAUSE and UNPAUSE cover: node = those of the node that receives "
+        "the command; cluster = those of all nodes, which suits programs that reach the nodes through one address. "
+        "A client id is found on any node either way. Use the same on every node.",
+    )  # fmt: skip
     sentinel_master_name: NodeName = _node(
         "mymaster", "The name by which clients of Redis Sentinel ask for the master; use the same on every node."
     )
@@ -559,6 +564,12 @@ class Config(BaseModel):
         """The domain of the host name in ``advertise_peer_addr``; empty if there is none."""
         domain = self.advertise_peer_addr.host.partition(".")[2] if self.advertise_peer_addr else ""
         return "" if domain.replace(".", "").isdigit() else domain
+
+    @property
+    def closes_clients_after_ms(self) -> int:
+        """After how long without a leader a node closes the connections that need one; 0 if it never does."""
+        # An operator who lets commands wait longer for a leader wants their connections to last as long.
+        return self.cut_off_after_ms and max(self.cut_off_after_ms, self.leader_wait_ms, self.outcome_timeout_ms)
 
     @property
     def rotating(self) -> list[str]:

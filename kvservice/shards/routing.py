@@ -1,9 +1,10 @@
 """Takes the commands of clients while the plan has several shards: relays them, or holds and redirects them.
 
 A *relayed* session's commands are admitted here, so MULTI queues here too. They then run in rounds (shards/relay), also
-those of this shard, so that each can be sent again if its slot moves. A blocking command, a node command and a write
-without keys run alone, after everything before them has been answered. While the plan is done, the compiled front runs
-the simple commands for this shard's keys itself, and they do not come here.
+those of this shard, so that each can be sent again if its slot moves. A blocking command and most node commands run
+alone, after everything before them has been answered. A write without keys, such as PUBLISH, waits for earlier commands
+with keys, and consecutive subscriptions take the ordinary path together. While the plan is done, the compiled front
+runs the simple commands for this shard's keys itself, and they do not come here.
 
 A *redirected* session's commands take the ordinary path if this shard owns their slots. Others are refused with Moved,
 but first held for a while if their slot is on its way here, so that the client is not sent back and forth.
@@ -17,11 +18,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.clients.blocked import BlockedClient
+from kvservice.dispatch.clients.pubsub import SUBSCRIBING
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
@@ -103,14 +106,18 @@ class ShardRouting:
     def _relay_commands(self, session: Session, commands: list[Args]) -> None:
         connections = self._connections
         collected: list[Routed] = []
+        has_keys = False
         for position, sent in enumerate(commands):
             transaction, watch = session.transaction, session.watch
             spec, args = connections.admit(session, sent)
+            is_independent = not spec.is_data and connections.node_commands.is_independent(session, spec, args)
+            if is_independent and collected and not connections.monitors.sessions:
+                spec, args = connections.node_commands.join_call(session, spec, args, perf_counter_ns())
             command = Routed(spec, args, NO_SLOT) if spec is ANSWERED else self._relay.routed(spec, args)
             start = None if spec is ANSWERED else self._start_of(session, command)
             is_here = not spec.is_data and command.slot == NO_SLOT
             # A PUBLISH often announces the writes before it.
-            waits_for_earlier = start is not None or is_here or (command.slot == NO_SLOT and spec.is_write)
+            waits_for_earlier = start is not None or is_here or (has_keys and command.slot == NO_SLOT and spec.is_write)
             if collected and waits_for_earlier:
                 # The command will be admitted again. If it is EXEC, admission has taken these from the session.
                 session.transaction, session.watch = transaction, watch
@@ -121,7 +128,10 @@ class ShardRouting:
                 session.last_command = spec.name
             if start is None and not is_here:
                 collected.append(command)
+                has_keys |= command.slot != NO_SLOT
                 continue
+            if spec.name in SUBSCRIBING and self._subscribe_together(session, commands[position:]):
+                return
             if start is not None:
                 connections.node_commands.await_reply(session, start())
             elif self._serve(session, command):
@@ -131,6 +141,16 @@ class ShardRouting:
             return
         if collected:
             self._run(session, collected)
+
+    def _subscribe_together(self, session: Session, commands: list[Args]) -> bool:
+        """Take a pipeline if it begins with several subscriptions, which concern only this shard; else return False."""
+        subscriptions = [*takewhile(lambda args: args[0].lower().decode("latin-1") in SUBSCRIBING, commands)]
+        if len(subscriptions) < 2:
+            return False
+        if rest := commands[len(subscriptions) :]:
+            self._connections.hold(session, rest)
+        self._connections.submit_each(session, subscriptions)
+        return True
 
     def _start_of(self, session: Session, command: Routed) -> Callable[[], Pending] | None:
         """Return what starts a command whose reply is awaited, or None for any other."""

@@ -133,7 +133,7 @@ class Transactions:
         payload = b""
         if shape.spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
-        if raw is not None and session.fd >= 0 and session.reply_mode == "on":
+        if raw is not None and session.fd >= 0 and session.reply_mode == "on" and not session.deferred:
             # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
             replica.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:

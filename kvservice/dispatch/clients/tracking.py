@@ -366,7 +366,7 @@ class Tracking:
         try:
             if receiver.protocol == 3:
                 receiver.push(encode_resp3([PushReply([b"invalidate", keys])]))
-            elif mode.redirect and receiver.subscribed_names:
+            elif mode.redirect and receiver.expects_messages:
                 # As in Redis, any subscription will do: the client can tell messages from replies.
                 receiver.push(encode_resp2([[b"message", INVALIDATIONS, keys]]))
         except Exception as error:

@@ -72,10 +72,11 @@ class LongAnswer:
 class ReceivedCall:
     """A forwarded call, and what has become of its commands."""
 
-    __slots__ = ("id", "parts", "returned")
+    __slots__ = ("db", "id", "parts", "returned")
 
-    def __init__(self, call_id: int) -> None:
+    def __init__(self, call_id: int, db: int) -> None:
         self.id = call_id
+        self.db = db
         self.parts: dict[int, RoutedCall] = {}
         """By arrival time, the parts that the router has taken and not given back. These may have been applied."""
         self.returned = 0
@@ -133,6 +134,15 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         self._received: dict[int, ReceivedCall] = {}
         """The call to which each of the router's parts belongs, by the part's arrival time."""
 
+    @property
+    def db(self) -> int:
+        """The database of the call that is being submitted. A later call in the backlog may have another one."""
+        return self.backlog.taken.db
+
+    @db.setter
+    def db(self, _db: int) -> None:
+        """Ignore the default that ``Session`` sets."""
+
     def add_call(self, call: RoutedCall, lane: Lane, /) -> None:
         """Count a part of the call that is being submitted, or a part that the router takes once more. Hot path."""
         super().add_call(call, lane)
@@ -152,7 +162,6 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         if not commands:
             raise CallDamaged("the forwarded call has no commands")
         # These are the same for all pending calls, because a client is held before it can change them.
-        self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)
         self.skips_slow_log = bool(call.flags & SKIPS_SLOW_LOG)
         self.is_shared = bool(call.flags & IS_SHARED)
@@ -160,7 +169,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)
         self._stream.replica.this_node.rights.represent(self, call.user)
-        received = self.backlog.newest = ReceivedCall(call.call_id)
+        received = self.backlog.newest = ReceivedCall(call.call_id, call.db)
         self.waiting.append((len(commands), received))
         if not self.holds:
             self.backlog.taken = received

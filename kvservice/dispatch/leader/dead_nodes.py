@@ -26,8 +26,14 @@ class DeadNodes:
         self._timers = timers
         self._missing_since_s: dict[bytes, float] = {}
 
-    def among(self, incarnations: Iterable[bytes]) -> list[tuple[bytes, int]]:
-        """Return the dead incarnations, each with the index of the last entry that it can have applied."""
+    def among(self, incarnations: Iterable[bytes], gone_s: float = GONE_SECONDS) -> list[tuple[bytes, int]]:
+        """Return the dead incarnations, each with the index of the last entry that it can have applied.
+
+        Another member is dead once it has been silent for an election timeout plus ``gone_s``.
+        """
+        if not self._status.node.is_leader:
+            # The members may respond to another leader meanwhile.
+            self._missing_since_s.clear()
         if self._status.refusal is not None:
             return []
         own = self._ids.incarnation
@@ -40,7 +46,7 @@ class DeadNodes:
                     dead.append((incarnation, self._applied_before_restart()))
             elif incarnation != own and self._status.node.is_leader:
                 last_index = self._status.node.applied_bound_if_silent(name.decode())
-                if self._is_dead(incarnation, last_index):
+                if self._is_dead(incarnation, last_index, gone_s):
                     dead.append((incarnation, last_index or 0))
         return dead
 
@@ -60,12 +66,12 @@ class DeadNodes:
             return max(last_index, log.last_of_term_at_most(log.last_index, hard_state.term)[0])
         return last_index
 
-    def _is_dead(self, incarnation: bytes, last_index: int | None) -> bool:
+    def _is_dead(self, incarnation: bytes, last_index: int | None, gone_s: float) -> bool:
         """Return whether a node has been unreachable long enough. ``last_index`` is None while it is reachable."""
         now_s = self._timers.now()
         if last_index is None:
             self._missing_since_s.pop(incarnation, None)
-        elif now_s - self._missing_since_s.setdefault(incarnation, now_s) >= GONE_SECONDS:
+        elif now_s - self._missing_since_s.setdefault(incarnation, now_s) >= gone_s:
             del self._missing_since_s[incarnation]
             return True
         return False

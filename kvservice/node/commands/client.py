@@ -1,7 +1,7 @@
 """The CLIENT commands: describe and configure the own connection, and list, pause or unblock others.
 
 Guarantees: CLIENT LIST has the fields of Redis 7.2 in the same order. A field about something that Redan lacks has the
-value that Redis shows when it is unused.
+value that Redis shows when it is unused. node/commands/other_nodes says which commands reach other nodes.
 Reference: the Redis command pages of CLIENT; texts of redis-server 7.
 """
 
@@ -17,6 +17,7 @@ from kvservice.errors import RequestError
 from kvservice.node.client_line import shown
 from kvservice.node.commands.client_kill import client_type, kill, kind_of
 from kvservice.node.commands.connection import checked_name, is_printable
+from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error, has_other_nodes, total
 from kvservice.node.commands.tracking import caching, getredir, tracking, trackinginfo
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
@@ -74,7 +75,7 @@ _ADMIN = "admin noscript loading stale"
 command = CommandGroup("connection", plane=Plane.SERVER)
 
 
-def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Reply:
+def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Verbatim:
     lines = [call.node.describe(session, args if session is call.session else []) + "\n" for session in sessions]
     return Verbatim("".join(lines).encode("utf-8", "surrogateescape"))
 
@@ -127,20 +128,40 @@ command.add(
     "[ID=id(client-id:integer+)@6.2.0]", _ADMIN, since="2.4.0", complexity="O(N) where N is the number of connections",
     tips="nondeterministic_output",
 )  # fmt: skip
-def list_(call: ServerCall, args: Args) -> Reply:
+def list_(call: ServerCall, args: Args) -> Reply | Pending:
     """Describes the open connections."""
     # A connection that was killed stays among the sessions until its socket has been closed.
     sessions = {its_id: session for its_id, session in call.node.sessions.items() if not session.is_closed}
-    if len(args) == 2:
-        return _lines(call, args, sessions.values())
-    option = args[2].upper()
-    if option == b"TYPE" and len(args) == 4:
-        kind = client_type(args[3])
-        return _lines(call, args, (session for session in sessions.values() if kind_of(session) == kind))
+    option = args[2].upper() if len(args) > 2 else None
     if option == b"ID" and len(args) >= 4:
         ids = [integer(text, "Invalid client ID") for text in args[3:]]
-        return _lines(call, args, (sessions[its_id] for its_id in ids if its_id in sessions))
-    raise RequestError(SYNTAX_ERROR)
+        own = _lines(call, args, (sessions[its_id] for its_id in ids if its_id in sessions))
+        if sessions.keys() >= set(ids) or not has_other_nodes(call):
+            return own
+        return ask_others(call, args, lambda replies: _in_order_of(ids, _joined([own, *replies])))
+    if option is None:
+        own = _lines(call, args, sessions.values())
+    elif option == b"TYPE" and len(args) == 4:
+        kind = client_type(args[3])
+        own = _lines(call, args, (session for session in sessions.values() if kind_of(session) == kind))
+    else:
+        raise RequestError(SYNTAX_ERROR)
+    return ask_others(call, args, lambda replies: _joined([own, *replies])) if covers_cluster(call) else own
+
+
+def _joined(lists: list[Reply]) -> Verbatim:
+    """Join the lists of several nodes. A node that has not answered is left out, like one that is down."""
+    return Verbatim(b"".join(each.text for each in lists if isinstance(each, Verbatim)))
+
+
+def _in_order_of(ids: list[int], found: Verbatim) -> Verbatim:
+    lines = {line.partition(b" ")[0]: line + b"\n" for line in found.text.split(b"\n")}
+    return Verbatim(b"".join(lines.get(b"id=%d" % its_id, b"") for its_id in ids))
+
+
+def _on_all_nodes(call: ServerCall, args: Args) -> Reply | Pending:
+    """Pass on a command that has succeeded here, if it is to cover the cluster."""
+    return ask_others(call, args, lambda replies: first_error(replies) or OK) if covers_cluster(call) else OK
 
 
 def _switch(word: bytes) -> bool:
@@ -164,7 +185,7 @@ def no_touch(call: ServerCall, args: Args) -> Reply:
 
 
 @command("client|pause timeout:integer [mode<WRITE | ALL>@6.2.0]", _ADMIN, since="3.0.0")
-def pause(call: ServerCall, args: Args) -> Reply:
+def pause(call: ServerCall, args: Args) -> Reply | Pending:
     """Suspends the commands of all clients for a time."""
     timeout_ms = integer(args[2], "timeout is not an integer or out of range")
     if timeout_ms < 0:
@@ -176,7 +197,7 @@ def pause(call: ServerCall, args: Args) -> Reply:
     if mode not in (b"WRITE", b"ALL"):
         raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")
     call.service.pause(int(time.time() * 1000) + timeout_ms, mode == b"WRITE")
-    return OK
+    return _on_all_nodes(call, args)
 
 
 @command("client|reply on_off_skip<ON | OFF | SKIP>", _OPEN, since="3.2.0")
@@ -240,11 +261,15 @@ def unblock(call: ServerCall, args: Args) -> Reply | Pending:
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise RequestError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     session = call.node.sessions.get(integer(args[2]))
-    return 0 if session is None else call.service.unblock(session, by_error=reason == b"ERROR")
+    if session is not None:
+        return call.service.unblock(session, by_error=reason == b"ERROR")
+    if not has_other_nodes(call):
+        return 0
+    return ask_others(call, args, lambda replies: total(replies) or first_error(replies) or 0)
 
 
 @command("client|unpause", _ADMIN, since="6.2.0")
-def unpause(call: ServerCall, _args: Args) -> Reply:
+def unpause(call: ServerCall, args: Args) -> Reply | Pending:
     """Resumes the commands that CLIENT PAUSE has suspended."""
     call.service.unpause()
-    return OK
+    return _on_all_nodes(call, args)

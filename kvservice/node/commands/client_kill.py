@@ -12,11 +12,13 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
 from kvservice.node.acl.users import Rights
+from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error, has_other_nodes, total
 from kvservice.node.ports import ServerCall
-from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 
+NO_SUCH_CLIENT: Final = "No such client"
 _KINDS: Final = {b"NORMAL": "normal", b"MASTER": "master", b"REPLICA": "replica", b"SLAVE": "replica",
                  b"PUBSUB": "pubsub"}  # fmt: skip
 
@@ -60,7 +62,7 @@ class KillFilter:
         )
 
 
-def kill(call: ServerCall, args: Args) -> Reply:
+def kill(call: ServerCall, args: Args) -> Reply | Pending:
     """Close connections and calls; answer OK in the old form and their number in the new one."""
     old_form = len(args) == 3
     chosen = KillFilter()
@@ -76,11 +78,25 @@ def kill(call: ServerCall, args: Args) -> Reply:
             call.ends_session = True
         else:
             session.close(after_replies=False)
-    if not old_form:
-        return len(doomed)
-    if not doomed:
-        raise RequestError("No such client")
-    return OK
+    names_one = old_form or chosen.id is not None
+    if chosen.id is None:
+        is_asking = covers_cluster(call)
+    else:
+        is_asking = chosen.id not in call.node.sessions and has_other_nodes(call)
+    if not is_asking or (names_one and doomed):
+        if old_form and not doomed:
+            raise RequestError(NO_SUCH_CLIENT)
+        return OK if old_form else len(doomed)
+
+    def combine(replies: list[Reply]) -> Reply:
+        count = len(doomed) + total(replies)
+        if (error := first_error(replies)) is not None and not (names_one and count):
+            return error
+        if old_form:
+            return OK if count else ErrorReply(RequestError(NO_SUCH_CLIENT))
+        return count
+
+    return ask_others(call, [*args[:2], b"ADDR", args[2]] if old_form else args, combine)
 
 
 def _read_options(chosen: KillFilter, args: Args, rights: Rights) -> None:

@@ -71,6 +71,7 @@ from kvservice.node.commands import (
     lock_waits,
     lolwut,
     memory,
+    other_nodes,
     sentinel,
     server,
     shard_node,
@@ -90,7 +91,7 @@ DATA_MODULES: Final = (
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
-    sentinel, node_transactions, subscribing, lock_waits, shard_node, shard_status,
+    sentinel, node_transactions, subscribing, lock_waits, shard_node, shard_status, other_nodes,
 )  # fmt: skip
 # blocked_clients wraps the commands of blocked_request_ids, so it must come later.
 INTERNAL_MODULES: Final = (

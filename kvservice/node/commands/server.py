@@ -15,7 +15,7 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoPermission, RequestError
-from kvservice.node.cluster_shape import followers
+from kvservice.node.cluster_shape import replicas_of
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Status
 from kvservice.protocol.session import Session
@@ -103,8 +103,8 @@ def role(call: ServerCall, _args: Args) -> Reply:
     if not call.node.group.is_master:
         return [b"slave", b"", 0, b"connect", -1]
     replicas: list[Reply] = [
-        [endpoint.host.encode(), b"%d" % endpoint.port, b"%d" % peer.match_index]
-        for endpoint, peer in followers(call.node.group)
+        [endpoint.host.encode(), b"%d" % endpoint.port, b"%d" % offset]
+        for endpoint, offset, _ in replicas_of(call.node)
     ]
     return [b"master", call.node.consensus.applied_index, replicas]
 

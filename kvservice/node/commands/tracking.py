@@ -6,9 +6,11 @@ Reference: Redis `tracking.c` and `clientCommand`, for the texts and the order o
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.errors import NotWithShards, RequestError
+from kvservice.node.commands.other_nodes import has_other_nodes
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply, SetReply
 from kvservice.protocol.session import Routing
@@ -20,7 +22,7 @@ SWITCHING = "before disabling tracking for this client, and then re-enabling it 
 
 def tracking(call: ServerCall, args: Args) -> Reply:
     """Turn client-side caching invalidations on or off for this connection."""
-    mode, prefixes, asks = _options_of(args[3:], call.node.sessions.__contains__)
+    mode, prefixes, asks = _options_of(args[3:], partial(_check_redirect, call))
     switch, present = args[2].upper(), call.session.tracking
     if switch == b"ON":
         _check(mode, prefixes, asks, present)
@@ -42,7 +44,7 @@ def tracking(call: ServerCall, args: Args) -> Reply:
 def tracks_at_once(args: Args) -> bool:
     """Return whether a CLIENT TRACKING asks for invalidations even without a later CLIENT CACHING YES."""
     try:
-        mode, _prefixes, asks = _options_of(args[3:], lambda _client_id: True)
+        mode, _prefixes, asks = _options_of(args[3:], lambda _client_id: None)
     except RequestError:
         return False
     return args[2].upper() == b"ON" and (mode.is_broadcast or "optin" not in asks)
@@ -53,7 +55,17 @@ def caching_mode(args: Args) -> str | None:
     return MODE_OF_CACHING.get(args[2].upper())
 
 
-def _options_of(options: Args, is_client: Callable[[int], bool]) -> tuple[TrackingMode, list[bytes], set[str]]:
+def _check_redirect(call: ServerCall, client_id: int) -> None:
+    """Raise RequestError unless a client is connected to this node, which alone knows what the caller has read."""
+    if client_id in call.node.sessions:
+        return
+    text = "The client ID you want redirect to does not exist"
+    if has_other_nodes(call):
+        text += f" on node {call.node.config.name}; connect both clients to one node, or use RESP3 without REDIRECT"
+    raise RequestError(text)
+
+
+def _options_of(options: Args, check_client: Callable[[int], None]) -> tuple[TrackingMode, list[bytes], set[str]]:
     """Parse the options into a mode, the prefixes, and which of OPTIN and OPTOUT are given. Raise RequestError."""
     mode = TrackingMode()
     prefixes: list[bytes] = []
@@ -68,8 +80,7 @@ def _options_of(options: Args, is_client: Callable[[int], bool]) -> tuple[Tracki
             if mode.redirect:
                 raise RequestError("A client can only redirect to a single other client")
             mode.redirect = integer(value)
-            if not is_client(mode.redirect):
-                raise RequestError("The client ID you want redirect to does not exist")
+            check_client(mode.redirect)
         elif option == b"BCAST":
             mode.is_broadcast = True
         elif option in (b"OPTIN", b"OPTOUT"):

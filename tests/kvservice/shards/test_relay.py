@@ -115,6 +115,19 @@ def test_a_pipeline_is_split_by_shard_and_answered_in_order(cluster: Cluster) ->
     ]
 
 
+@pytest.mark.parametrize("routing", [Routing.RELAYED, Routing.REDIRECTED])
+@pytest.mark.parametrize(
+    "lines", ["SUBSCRIBE c{}", "SSUBSCRIBE {{a}}{}", "PUBLISH c {}", "SET a {};CLIENT ID;SELECT 0"]
+)
+def test_a_pipeline_shares_its_log_entries(cluster: Cluster, routing: Routing, lines: str) -> None:
+    client, log = cluster.client(0, routing), cluster.home.node.log
+    pipeline, before = [line for number in range(20) for line in lines.format(number).split(";")], len(log)
+    replies = client(*pipeline, seconds=0.5)
+    assert len(replies) == len(pipeline)
+    assert not [reply for reply in replies if isinstance(reply, str)]
+    assert len(log) - before <= 2
+
+
 def test_later_commands_wait_for_the_round(cluster: Cluster) -> None:
     client = cluster.client()
     for line in ("SET b 1", "GET a", "INCR b", "ECHO x"):

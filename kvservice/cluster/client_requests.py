@@ -1,0 +1,82 @@
+"""Carries CLIENT commands to the other members of this shard, and runs theirs (node/commands/other_nodes).
+
+Guarantees: a member that is down, or too old to know the request, is left out. One that does not answer delays the
+replies by MEMBER_SECONDS. Only the commands in ``SUBCOMMANDS`` run for a peer, and only on this node's own clients.
+Leaves to the caller: checking the permissions of the user. The peer port has checked who the peer is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+import grpc
+from msgspec import DecodeError, msgpack
+
+from kvservice.cluster.members import Members
+from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replies_for_peers import encode_for_peer
+from kvservice.errors import RequestError
+from kvservice.node.commands.other_nodes import MEMBER_SECONDS, no_answer
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
+from kvservice.protocol.table import Args
+
+TOPIC: Final = "clients"
+SUBCOMMANDS: Final = frozenset({b"LIST", b"KILL", b"UNBLOCK", b"PAUSE", b"UNPAUSE"})
+REQUESTS_MAX: Final = 16
+"""Requests in flight to one member. Each takes a connection of its own."""
+
+
+class ClientRequests:
+    """Implements ``ThisNode.ask_members``, and answers the same request from other members."""
+
+    def __init__(self, connections: Connections, members: Members, peers: PeerPlane) -> None:
+        self._connections = connections
+        self._members = members
+        self._peers = peers
+        self._turns: dict[str, asyncio.Semaphore] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        peers.servicer.topics[TOPIC] = self._asked
+        connections.this_node.ask_members = self._start
+
+    def _start(self, args: Args, includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
+        members, is_up = self._members, self._peers.liveness.is_up
+        others = [name for name in members.configuration.members if name != members.name and is_up(name)]
+        self._turns = {name: self._turns.get(name) or asyncio.Semaphore(REQUESTS_MAX) for name in others}
+        asking = [self._ask(name, args, turn) for name, turn in self._turns.items()]
+
+        async def gather() -> None:
+            found = await asyncio.gather(*asking, *([self._run(args)] if includes_self else []))
+            answered([reply for replies in found for reply in replies])
+
+        task = asyncio.create_task(gather())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _ask(self, name: str, args: Args, turn: asyncio.Semaphore) -> list[Reply]:
+        request = msgpack.encode([*map(bytes, args)])
+        try:
+            async with asyncio.timeout(MEMBER_SECONDS), turn:
+                return decode_replies(await self._peers.peers.inspect(name, TOPIC, MEMBER_SECONDS, request))
+        except grpc.aio.AioRpcError as error:
+            return [] if error.code() is grpc.StatusCode.UNIMPLEMENTED else [no_answer(f"node {name}")]
+        except (OSError, RepliesDamaged):
+            return [no_answer(f"node {name}")]
+
+    async def _asked(self, request: bytes) -> bytes:
+        try:
+            args = msgpack.decode(request, type=list[bytes])
+        except DecodeError:
+            args = []
+        return encode_for_peer(await self._run(args), "")
+
+    async def _run(self, args: Args) -> list[Reply]:
+        if len(args) < 2 or args[0].upper() != b"CLIENT" or args[1].upper() not in SUBCOMMANDS:
+            return [ErrorReply(RequestError("this command does not run for another node"))]
+        reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        pending = self._connections.node_commands.run_for_peer(args)
+        pending.then(lambda found: None if reply.done() else reply.set_result(found))
+        return [await reply]
