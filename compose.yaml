@@ -35,8 +35,9 @@ x-settings: &settings
   REDAN_REQUIREPASS_FILE: /run/secrets/password
   REDAN_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
   REDAN_CLUSTER_NAME: compose
-  # The nodes answer as one standalone Redis server. For Redis Cluster clients, use "yes".
+  # The nodes answer as one standalone Redis server. For Redis Cluster clients, use "yes" and "node".
   REDAN_CLUSTER_ENABLED: never
+  REDAN_CLIENT_SCOPE: cluster
   REDAN_ADMIN_HOSTS: redan-1,redan-2,redan-3
   REDAN_MAXMEMORY: 512mb
   REDAN_SHUTDOWN_DELAY_SECONDS: "2"

@@ -145,6 +145,15 @@ def test_bullmq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("node") or "node", ("job_queues.mjs",), rounds=MANY_ROUNDS)
 
 
+@pytest.mark.skipif(not (PACKAGES / "node_modules").exists(), reason="make user-tools installs the packages for Node")
+def test_bullmq_finds_its_workers_on_three_nodes(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3, "--cluster-enabled", "never", "--client-scope", "cluster") as cluster:
+        ports = [str(node.addresses["resp"][1]) for node in cluster.running()]
+        command = [which("node") or "node", str(PROGRAMS / "listed_workers.mjs"), *ports]
+        output = subprocess.check_output(command, env={**os.environ, "PACKAGES": str(PACKAGES)}, timeout=END_S)
+    assert output.splitlines() == [b"found 3 workers"] * 3
+
+
 @pytest.mark.nightly
 @pytest.mark.skipif(not PYTHON.exists(), reason="make user-tools installs the packages for Python")
 def test_caches_in_clients_subscribers_and_celery_events_hear_all_when_a_leader_dies(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ def test_clients_of_three_nodes_follow_the_scripts(tmp_path: Path) -> None:
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,
     ):
         play(SEVERAL / "pubsub_resp2.txt", clients)
-        # An id of a client means something at its own node, and a node that follows may not know who changed a key.
+        # REDIRECT needs a client of the same node, and a node that follows may not know who changed a key.
         play(SEVERAL / "tracking.txt", clients, without=("REDIRECT", "NOLOOP"))
 
 

@@ -78,7 +78,7 @@ def test_leader_follower_and_learner_each_tell_the_truth(cluster: ClusterProcess
             assert peers.keys() == {f"raft_peer_{name}" for name in {*voters, "n4"} - {leader.name}}
             assert all(peer["match"] + peer["lag"] == fields["raft_last_index"] for peer in peers.values())
         replication = said(node, "INFO", "replication")
-        assert (replication["role"], replication["connected_slaves"]) == ("master", 3 if node is leader else 0)
+        assert (replication["role"], replication["connected_slaves"]) == ("master", 3)
         assert said(node, "ROLE")[0] == b"master"
         shape = said(node, "CLUSTER INFO")
         assert (shape["cluster_state"], shape["cluster_known_nodes"]) == ("ok", "4")

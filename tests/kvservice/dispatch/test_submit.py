@@ -129,15 +129,15 @@ def test_an_entry_replays_to_the_state_that_it_made(wall_clock: list[int]) -> No
 def test_a_server_command_waits_for_what_its_caller_asked_before() -> None:
     bench = Bench()
     peer = bench.peer()
-    bench.send(peer, "SET k 1", "CLIENT SETNAME me", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
+    bench.send(peer, "SET k 1", "CLIENT NO-TOUCH ON", "GET k", "SELECT 1", "GET k", "CLIENT GETNAME")
     bench.turn()
     assert peer.taken() == []
     assert peer.holds
-    assert peer.name == b""
+    assert not peer.no_touch
     bench.send(peer, "ECHO later")
     bench.commit()
     bench.turn()
-    assert texts(peer.taken()) == ["OK", "OK", b"1", "OK", None, b"me", b"later"]
+    assert texts(peer.taken()) == ["OK", "OK", b"1", "OK", None, None, b"later"]
     assert (peer.holds, peer.db) == ((), 1)
 
 

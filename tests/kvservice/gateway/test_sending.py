@@ -163,7 +163,7 @@ def forwarded_call(count):
     bench = small_bench()
     stream = ForwardedStream(bench.replica, "n2", lambda: None)
     session = RemoteSession(stream, 1)
-    session.waiting.append((count, ReceivedCall(7)))
+    session.waiting.append((count, ReceivedCall(7, 0)))
     return bench.replica.this_node.buffers, stream, session
 
 

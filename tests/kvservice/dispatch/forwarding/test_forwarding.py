@@ -178,7 +178,6 @@ def test_server_commands_are_answered_by_the_node_that_is_asked_behind_what_is_p
     peer = n2.peer()
     n2.send(peer, "SET k 1", "CLIENT SETNAME me", "CLIENT GETNAME", "GET k", "SELECT 3", "GET k")
     assert peer.taken() == []
-    assert peer.holds
     cluster.settle()
     assert texts(peer.taken()) == ["OK", "OK", b"me", b"1", "OK", None]
     assert peer.name == b"me"

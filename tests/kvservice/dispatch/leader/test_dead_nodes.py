@@ -1,4 +1,4 @@
-"""After a restart, a node gives back only what its waiting clients certainly did not get."""
+"""What a dead node leaves behind: elements that its waiting clients certainly did not get, and subscriber counts."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvservice.commands.pubsub import HEAR, HEAR_NOT
+from kvservice.dispatch.status import UniqueIds
 from replication.core.log import RaftLog
 from replication.core.messages import HardState
 from tests.kvservice.fake_node import Bench
@@ -49,3 +51,27 @@ def test_a_node_with_a_lost_disk_gives_back_nothing_that_it_has_yet_to_catch_up_
     node.is_quarantined = False
     replica.blocked.tidy()
     assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == []
+
+
+@pytest.mark.parametrize(("cut_off_after_ms", "closed_s"), [(5000, 5), (20_000, 20), (0, 5)])
+def test_subscribers_of_a_silent_node_are_counted_until_it_would_have_closed_them(cut_off_after_ms, closed_s):
+    bench = Bench(cut_off_after_ms=cut_off_after_ms)
+    bench.replica.client.ask(0, [[HEAR, UniqueIds("n2").incarnation, b"1", b"clock", b"1"]], list)
+    bench.node.missed["n2"] = 0
+    counts = []
+    for now_s in (0, closed_s + 2 * bench.config.election_timeout_ms / 1000, closed_s + 10):
+        bench.now_s = now_s
+        bench.run(bench.peer(), "SET k v")
+        bench.connections.pubsub.tidy()
+        counts += bench.run(bench.peer(), "PUBLISH lock x")
+    assert counts == [1, 1, 0]
+
+
+def test_subscribers_whose_counts_were_dropped_are_disconnected():
+    bench = Bench()
+    subscriber, other = bench.peer(), bench.peer()
+    bench.run(subscriber, "SUBSCRIBE lock")
+    bench.replica.client.ask(0, [[HEAR_NOT, bench.replica.ids.incarnation]], list)
+    bench.run(other, "PING")
+    assert (subscriber.is_closed, other.is_closed) == (True, False)
+    assert bench.run(other, "PUBSUB NUMSUB lock") == [[b"lock", 0]]

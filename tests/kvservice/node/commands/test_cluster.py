@@ -239,9 +239,9 @@ def test_the_leader_lists_those_that_follow_it() -> None:
 
 def test_a_follower_takes_writes_and_so_says_master_too() -> None:
     caller = follower()
-    assert caller.array("ROLE") == [b"master", 10, []]
+    assert caller.array("ROLE") == [b"master", 10, [[b"node2.example", b"7002", b"11"], [b"::1", b"7003", b"5"]]]
     told = fields_of(caller.text("INFO replication"))
-    assert (told["role"], told["connected_slaves"]) == ("master", "0")
+    assert (told["role"], told["connected_slaves"]) == ("master", "2")
     assert told["master_replid"] == fields_of(leader().text("INFO replication"))["master_replid"]
 
 

@@ -1,0 +1,226 @@
+"""Commands that name or count other clients, when a program's connections reach different nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+
+import pytest
+import redis
+
+from kvservice.node.commands.registry import TABLE
+from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.shard_processes import ShardProcesses
+from tests.harness.waiting import until
+from tests.released.programs import released_program
+from tests.system.test_pubsub import CALM
+
+OF_THE_CLUSTER = ("--client-scope", "cluster")
+OWN_CONNECTION = "caching getname getredir id info no-evict no-touch reply setinfo setname trackinginfo help"
+NAMES = count()
+
+
+class Connection:
+    """One named connection, which never reconnects."""
+
+    def __init__(self, node: ClusterNode) -> None:
+        self.raw = redis.Connection(port=node.addresses["resp"][1], socket_timeout=60, protocol=2)
+        self.name = b"client-%d" % next(NAMES)
+        self.ask("CLIENT", "SETNAME", self.name)
+        self.id = self.ask("CLIENT", "ID")
+        self.address = self.ask("CLIENT", "INFO").split(b" addr=")[1].split()[0]
+
+    def ask(self, *args):
+        self.raw.send_command(*args)
+        return self.raw.read_response()
+
+    def answer(self, *args):
+        """Ask again while a node of a busy machine does not answer in time."""
+        found = []
+
+        def is_answered() -> bool:
+            try:
+                found.append(self.ask(*args))
+            except redis.ResponseError as error:
+                if "did not answer" not in str(error):
+                    raise
+            return bool(found)
+
+        until(is_answered, "all nodes to answer")
+        return found[0]
+
+    def lists(self, other: Connection, *options) -> bool:
+        return b" name=%b " % other.name in self.ask("CLIENT", "LIST", *options)
+
+    def is_closed(self) -> bool:
+        try:
+            self.ask("PING")
+        except redis.ConnectionError:
+            return True
+        return False
+
+
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+    """Three nodes. The commands of n1 and n2 cover the cluster, and n3 has the default."""
+    cluster = ClusterProcesses(tmp_path_factory.mktemp("clients"), 3, *CALM)
+    for name in ("n1", "n2"):
+        cluster[name].environment["REDAN_CLIENT_SCOPE"] = "cluster"
+    with cluster:
+        for node in cluster.running():
+            cluster.until(lambda: node.client().info("replication")["connected_slaves"] == 2, "all to be up")  # noqa: B023
+        yield cluster
+
+
+def test_every_subcommand_of_client_and_pubsub_is_classified():
+    tested = {"list", "kill", "unblock", "pause", "unpause", "tracking"}
+    assert {name.lower().decode() for name in TABLE.by_name[b"CLIENT"].subcommands} == {
+        *OWN_CONNECTION.split(),
+        *tested,
+    }
+    assert {*TABLE.by_name[b"PUBSUB"].subcommands} == {
+        b"CHANNELS", b"NUMPAT", b"NUMSUB", b"SHARDCHANNELS", b"SHARDNUMSUB", b"HELP"
+    }  # fmt: skip
+
+
+def test_ids_differ_between_nodes_and_fit_a_double(whole):
+    ids = [Connection(node).id for node in whole.running() for _ in range(20)]
+    assert len(set(ids)) == len(ids)
+    assert max(ids) < 2**53
+
+
+def test_id_reaches_its_owner_with_the_default_scope(whole):
+    caller, first, second = (Connection(whole[name]) for name in ("n3", "n1", "n2"))
+    ids = [second.id, caller.id, 7, first.id]
+    expected = [b"id=%d" % each for each in ids if each != 7]
+    until(lambda: [it.split()[0] for it in caller.ask("CLIENT", "LIST", "ID", *ids).splitlines()] == expected, "lines")
+    assert not caller.lists(first)
+    assert caller.ask("CLIENT", "KILL", "ADDR", first.address) == 0
+
+    first.raw.send_command("BLPOP", "nothing", 0)
+    until(lambda: caller.answer("CLIENT", "UNBLOCK", first.id, "ERROR") == 1 or first.raw.can_read(), "the unblocking")
+    with pytest.raises(redis.ResponseError, match="UNBLOCKED"):
+        first.raw.read_response()
+
+    assert caller.answer("CLIENT", "KILL", "ID", second.id, "TYPE", "pubsub") == 0
+    caller.answer("CLIENT", "KILL", "ID", second.id)
+    assert (first.is_closed(), second.is_closed()) == (False, True)
+    assert caller.answer("CLIENT", "KILL", "ID", second.id) == 0
+
+
+def test_redirect_to_a_client_of_another_node_is_rejected(whole):
+    with pytest.raises(redis.ResponseError, match="does not exist on node n1; connect both clients to one node"):
+        Connection(whole["n1"]).ask("CLIENT", "TRACKING", "ON", "REDIRECT", Connection(whole["n2"]).id)
+
+
+def test_cluster_scope_lists_and_kills_by_filter_on_all_nodes(whole):
+    caller, subscriber, other = (Connection(node) for node in whole.running())
+    subscriber.ask("SUBSCRIBE", "listed")
+    until(lambda: all(map(caller.lists, (caller, subscriber, other))), "all to be listed")
+    until(lambda: caller.lists(subscriber, "TYPE", "pubsub"), "the subscriber to be listed")
+    assert not caller.lists(other, "TYPE", "pubsub")
+    caller.answer("CLIENT", "KILL", "TYPE", "pubsub")
+    assert (subscriber.is_closed(), other.is_closed()) == (True, False)
+    assert caller.answer("CLIENT", "KILL", "ADDR", "127.0.0.1:1") == 0
+    with pytest.raises(redis.ResponseError, match="No such client"):
+        caller.answer("CLIENT", "KILL", "127.0.0.1:1")
+    assert caller.ask("CLIENT", "KILL", other.address) == b"OK"
+    assert other.is_closed()
+
+
+def test_cluster_scope_pauses_all_nodes_until_any_unpauses(whole):
+    first, second, writer = (Connection(node) for node in whole.running())
+    first.answer("CLIENT", "PAUSE", 600_000, "WRITE")
+    writer.raw.send_command("SET", "paused", 1)
+    until(lambda: b" flags=b " in first.ask("CLIENT", "LIST", "ID", writer.id), "the write to be held")
+    assert first.ask("GET", "paused") is None
+    second.answer("CLIENT", "UNPAUSE")
+    assert writer.raw.read_response() == b"OK"
+
+
+def test_permissions_and_deleted_users_apply_across_nodes(whole):
+    admin, limited, other = (Connection(node) for node in whole.running())
+    admin.ask("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "-@admin")
+    limited.ask("AUTH", "limited", "secret")
+    for words in (("KILL", "ID", other.id), ("LIST", "ID", other.id), ("UNBLOCK", other.id), ("PAUSE", 1)):
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            limited.ask("CLIENT", *words)
+    with pytest.raises(redis.ResponseError, match="unknown command"):
+        limited.ask("REDAN.CLIENTS", "CLIENT", "KILL", "ID", other.id)
+    assert not other.is_closed()
+    admin.ask("ACL", "DELUSER", "limited")
+    until(limited.is_closed, "the user's connection to be closed")
+
+
+def test_subscribers_of_all_nodes_are_counted_and_monitor_stays_per_node(whole):
+    subscribers = [Connection(node) for node in whole.running()]
+    for number, subscriber in enumerate(subscribers):
+        for words in (("SUBSCRIBE", "counted"), ("SSUBSCRIBE", "counted"), ("PSUBSCRIBE", f"count*{number}")):
+            subscriber.ask(*words)
+    monitor, caller = Connection(whole["n1"]), Connection(whole["n3"])
+    monitor.ask("MONITOR")
+    assert [caller.ask(word, "counted", "x") for word in ("PUBLISH", "SPUBLISH")] == [3, 3]
+    assert [caller.ask("PUBSUB", word, "counted") for word in ("NUMSUB", "SHARDNUMSUB")] == [[b"counted", 3]] * 2
+    assert [caller.ask("PUBSUB", word, "count*") for word in ("CHANNELS", "SHARDCHANNELS")] == [[b"counted"]] * 2
+    assert caller.ask("PUBSUB", "NUMPAT") == 3
+    caller.ask("ECHO", "elsewhere")
+    local = Connection(whole["n1"])
+    local.ask("ECHO", "here")
+    while b'"here"' not in (line := monitor.raw.read_response()):
+        assert b"elsewhere" not in line
+
+
+def test_info_role_and_wait_agree_on_every_node(whole):
+    for node in whole.running():
+        client = node.client()
+        client.set("copied", 1)
+        assert client.wait(2, 0) == 2
+        until(lambda: client.info("replication")["connected_slaves"] == len(client.role()[2]) == 2, "two replicas")  # noqa: B023
+
+
+def test_silent_node_delays_a_command_only_briefly_and_closes_its_uncounted_subscribers(tmp_path):
+    options = ("--cut-off-after-ms", "2000", "--fsync", "os", *OF_THE_CLUSTER)
+    with ClusterProcesses(tmp_path, 3, *options) as cluster:
+        silent, other = cluster.followers()
+        subscriber, caller = Connection(silent), Connection(other)
+        subscriber.ask("SUBSCRIBE", "lock")
+        until(lambda: caller.lists(subscriber), "the subscriber to be listed")
+        silent.pause()
+        try:
+            assert not caller.lists(subscriber)
+            assert caller.lists(caller)
+            until(lambda: other.client().pubsub_numsub("lock") == [(b"lock", 0)], "the count to be dropped")
+        finally:
+            silent.resume()
+        until(subscriber.is_closed, "the subscriber to be closed")
+
+        silent.kill()
+        silent.start()
+        assert Connection(silent).id not in range(subscriber.id - 10**6, subscriber.id + 10**6)
+
+
+def test_clients_of_other_shards_are_reached(tmp_path):
+    with ShardProcesses(tmp_path, 2, 1, OF_THE_CLUSTER) as shards:
+        caller, other = map(Connection, shards.nodes())
+        until(lambda: caller.lists(other) and other.lists(caller), "both to be listed")
+        caller.answer("CLIENT", "KILL", "ID", other.id)
+        assert other.is_closed()
+
+
+def test_clients_of_an_earlier_release_are_left_alone(tmp_path):
+    cluster = ClusterProcesses(tmp_path, 3, *CALM)
+    released_program("9c89d4b").is_run_by(cluster["n3"])
+    cluster["n1"].environment["REDAN_CLIENT_SCOPE"] = "cluster"
+    with cluster:
+        caller, new, old = (Connection(node) for node in cluster.running())
+        until(lambda: caller.lists(new), "the client of the new node to be listed")
+        assert not caller.lists(old)
+        assert caller.answer("CLIENT", "KILL", "ID", old.id) == 0
+        assert old.ask("CLIENT", "KILL", "ID", new.id) == 0
+        caller.answer("CLIENT", "KILL", "TYPE", "normal")
+        assert (new.is_closed(), old.is_closed()) == (True, False)
+        cluster.ctl("transfer", "n3")
+        caller.raw.send_packed_command([b"SUBSCRIBE a\r\nSUBSCRIBE b\r\n"])
+        assert [caller.raw.read_response()[2] for _ in "ab"] == [1, 2]
+        until(lambda: old.ask("PUBLISH", "b", "x") == 1, "the subscriber to be counted")
+        assert caller.raw.read_response() == [b"message", b"b", b"x"]
