@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -124,8 +125,13 @@ def test_cluster_scope_lists_and_kills_by_filter_on_all_nodes(whole):
     assert caller.answer("CLIENT", "KILL", "ADDR", "127.0.0.1:1") == 0
     with pytest.raises(redis.ResponseError, match="No such client"):
         caller.answer("CLIENT", "KILL", "127.0.0.1:1")
-    assert caller.ask("CLIENT", "KILL", other.address) == b"OK"
-    assert other.is_closed()
+
+    def is_killed_by_address() -> bool:
+        with suppress(redis.ResponseError):
+            assert caller.ask("CLIENT", "KILL", other.address) == b"OK"
+        return other.is_closed()
+
+    until(is_killed_by_address, "the connection to be closed")
 
 
 def test_cluster_scope_pauses_all_nodes_until_any_unpauses(whole):

@@ -72,20 +72,21 @@ def test_subscribers_hear_on_when_a_node_dies_and_its_own_count_no_more(tmp_path
             assert subscriber.get_message(timeout=30)["type"] == "subscribe"
         subscribers = [everybody[node.name] for node in living]
         publisher = living[0].client()
-        # A node that a busy machine keeps silent for a moment is not counted meanwhile.
         cluster.until(lambda: publisher.publish("news", "before") == 3, "all subscribers to be counted")
         killed.kill()
         sent: list[bytes] = []
         counts: list[int] = []
-        deadline_s = time.monotonic() + 60
-        while counts[-1:] != [2] and time.monotonic() < deadline_s:
+
+        def reaches_two() -> bool:
             text = b"%d" % len(sent)
             try:
                 counts.append(publisher.publish("news", text))
                 sent.append(text)
             except REDIS_ERRORS:
                 sent.append(b"unknown")
-        assert counts[-1] == 2
+            return counts[-1:] == [2]
+
+        cluster.until(reaches_two, "the subscriber of the dead node to be no longer counted")
         known = [text for text in sent if text != b"unknown"]
         for subscriber in subscribers:
             heard: list[bytes] = []

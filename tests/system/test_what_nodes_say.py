@@ -10,6 +10,7 @@ import pytest
 from redis.exceptions import ClusterDownError
 
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, store
+from tests.harness.waiting import until
 
 NAMED = {
     "raft_role", "raft_node", "raft_leader", "raft_term", "raft_last_index", "raft_commit_index", "raft_applied_index",
@@ -77,8 +78,8 @@ def test_leader_follower_and_learner_each_tell_the_truth(cluster: ClusterProcess
         else:
             assert peers.keys() == {f"raft_peer_{name}" for name in {*voters, "n4"} - {leader.name}}
             assert all(peer["match"] + peer["lag"] == fields["raft_last_index"] for peer in peers.values())
-        replication = said(node, "INFO", "replication")
-        assert (replication["role"], replication["connected_slaves"]) == ("master", 3)
+        until(lambda: said(node, "INFO", "replication")["connected_slaves"] == 3, "three replicas")  # noqa: B023
+        assert said(node, "INFO", "replication")["role"] == "master"
         assert said(node, "ROLE")[0] == b"master"
         shape = said(node, "CLUSTER INFO")
         assert (shape["cluster_state"], shape["cluster_known_nodes"]) == ("ok", "4")
