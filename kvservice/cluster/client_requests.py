@@ -16,11 +16,11 @@ from msgspec import DecodeError, msgpack
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import RequestError
 from kvservice.node.commands.other_nodes import MEMBER_SECONDS, no_answer
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
 from kvservice.protocol.table import Args
 
@@ -33,14 +33,15 @@ REQUESTS_MAX: Final = 16
 class ClientRequests:
     """Implements ``ThisNode.ask_members``, and answers the same request from other members."""
 
-    def __init__(self, connections: Connections, members: Members, peers: PeerPlane) -> None:
-        self._connections = connections
+    def __init__(self, node: ThisNode, members: Members, peers: PeerPlane, run: Callable[[Args], Pending]) -> None:
+        # run: runs a CLIENT command on this node's own clients.
+        self._run_here = run
         self._members = members
         self._peers = peers
         self._turns: dict[str, asyncio.Semaphore] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         peers.servicer.topics[TOPIC] = self._asked
-        connections.this_node.ask_members = self._start
+        node.ask_members = self._start
 
     def _start(self, args: Args, includes_self: bool, answered: Callable[[list[Reply]], None]) -> None:
         members, is_up = self._members, self._peers.liveness.is_up
@@ -77,6 +78,6 @@ class ClientRequests:
         if len(args) < 2 or args[0].upper() != b"CLIENT" or args[1].upper() not in SUBCOMMANDS:
             return [ErrorReply(RequestError("this command does not run for another node"))]
         reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        pending = self._connections.node_commands.run_for_peer(args)
+        pending = self._run_here(args)
         pending.then(lambda found: None if reply.done() else reply.set_result(found))
         return [await reply]

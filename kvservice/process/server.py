@@ -183,7 +183,7 @@ class Server:
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
         self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
         UserSync(self.replica.this_node, self.members, self.peers)
-        ClientRequests(self.connections, self.members, self.peers)
+        ClientRequests(self.replica.this_node, self.members, self.peers, self.connections.node_commands.run_for_peer)
         vitals = self.vitals = Vitals(
             self.replica, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )

@@ -31,7 +31,7 @@ def test_clients_of_one_node_follow_the_scripts(tmp_path: Path) -> None:
 
 
 def test_clients_of_three_nodes_follow_the_scripts(tmp_path: Path) -> None:
-    """CLIENT UNBLOCK and INFO are a matter of one node, and HELLO tells of the cluster."""
+    """INFO counts the blocked clients of one node, and HELLO tells of the cluster."""
     with (
         ClusterProcesses(tmp_path, 3, *CALM) as cluster,
         ServedClients([node.connect for node in cluster.nodes.values()]) as clients,

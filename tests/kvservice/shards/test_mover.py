@@ -348,7 +348,8 @@ def test_give_ends_watches_waits_subscriptions_and_caches_of_its_slots():
     source.do("REDAN.WATCH", "n1/0/a", "{a}absent")
     source.do("REDAN.WATCH", "n1/0/b", "b")
     source.run(popper, "BLPOP {a}l 0")
-    source.run(subscriber, "SSUBSCRIBE {a}news", "SSUBSCRIBE b")
+    source.run(subscriber, "SSUBSCRIBE {a}news")
+    source.run(subscriber, "SSUBSCRIBE b")
     source.run(tracker, "HELLO 3", "CLIENT TRACKING ON", "GET {a}absent")
     source.say("CONFIG SET notify-keyspace-events KA", "SET a 1")
     events = []
@@ -362,6 +363,22 @@ def test_give_ends_watches_waits_subscriptions_and_caches_of_its_slots():
     assert source.say("PUBSUB SHARDCHANNELS") == [[b"b"]]
     assert tracker.taken() == [b">2\r\n$10\r\ninvalidate\r\n_\r\n"]
     assert events == []
+
+
+def test_pipelined_subscription_whose_slot_leaves_is_confirmed_and_then_ended():
+    shards = Shards()
+    source = shards[0]
+    subscriber = source.peer()
+    assert source.run(subscriber, "SSUBSCRIBE {a}news", "SSUBSCRIBE b") == []
+    shards.plan({SLOT: 1})
+    shards.give()
+    source.fire_timers()
+    assert source.run(subscriber, "PING")[:3] == [
+        [[b"ssubscribe", b"{a}news", 1]],
+        [[b"ssubscribe", b"b", 2]],
+        b"*3\r\n$12\r\nsunsubscribe\r\n$7\r\n{a}news\r\n:1\r\n",
+    ]
+    assert source.say("PUBSUB SHARDCHANNELS") == [[b"b"]]
 
 
 def test_an_element_is_not_put_back_into_a_list_that_has_moved():
