@@ -42,15 +42,22 @@ class Feed:
 
 
 class Publisher(Client):
-    """Publishes consecutive numbers."""
+    """Publishes consecutive numbers, under another name on each connection.
+
+    A write whose outcome was unknown when the client left may still be applied after those of its next connection.
+    """
 
     last: int = 0
+    _named: ClientSession | None = None
+    _name: bytes = b""
 
     def _plan(self) -> Plan:
         if self.is_closing:
             return []
         self.last += 1
-        name, number = self.name.encode(), b"%d" % self.last
+        if self._named is not self._session:
+            self._named, self._name = self._session, b"{%b}%d" % (self.name.encode(), self.last)
+        name, number = self._name, b"%d" % self.last
         commands = [[b"MULTI"], [b"SET", name, number], [b"PUBLISH", CHANNEL, name + b" " + number], [b"EXEC"]]
         return [(None, command) for command in commands]
 
