@@ -1,4 +1,4 @@
-"""An import into a cluster that still has a member of release b11048f stores what it can, and lists the rest."""
+"""An import into a cluster that still has an older member stores what it can, and an older import works too."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import redis
 
 from kvservice.commands.generic.dump import crc64
 from tests.harness.cluster_processes import ClusterProcesses
-from tests.kvservice.migration.servers import RECORDED, Node, logged
-from tests.released.programs import released_program
+from tests.kvservice.migration.servers import RECORDED, Following, Node, logged, redis_server
+from tests.released.programs import TODAY, released_program
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -41,3 +41,23 @@ def test_what_needs_level_3_is_listed_whichever_version_leads(tmp_path: Path) ->
                     node("RESTORE k 0", newer + crc64(newer).to_bytes(8, "little"))
         cluster.until_all_applied()
         assert len({member.client().execute_command("DEBUG", "DIGEST") for member in cluster.running()}) == 1
+
+
+@pytest.mark.parametrize("released", ["leader", "import"])
+def test_a_server_is_followed_with_a_leader_or_an_import_of_0_2_0(tmp_path: Path, released: str) -> None:
+    program = released_program("9c89d4b")
+    cluster = ClusterProcesses(tmp_path, 2, "--election-timeout-ms", "2000", "--cluster-enabled", "never")
+    if released == "leader":
+        program.is_run_by(cluster["n1"])
+    with cluster, redis_server(tmp_path) as source, closing(Node(cluster["n1"])) as node:
+        cluster.ctl("transfer", "n1", at=cluster["n1"])
+        source("SET before 1 PXAT 4000000000000")
+        importer = program if released == "import" else TODAY
+        with Following(tmp_path, node, source.url, program=importer) as following:
+            following.until_it_says("in sync")
+            source("INCR before")
+            source("SET during 1 PXAT 4000000000001")
+            following.terminate()
+            following.ends_with(0, "nothing is left")
+        assert node("MGET before during") == ["2", "1"]
+        assert (node("PEXPIRETIME before"), node("PEXPIRETIME during")) == (4000000000000, 4000000000001)

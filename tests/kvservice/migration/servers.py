@@ -25,7 +25,8 @@ from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
 from tests.harness import waiting
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_SERVER
-from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.released.programs import TODAY, Program
 
 PROGRAM = os.environ.get("SOURCE_SERVER", REDIS_SERVER)
 RECORDED = Path(__file__).parent / "recorded"
@@ -182,11 +183,12 @@ class Node(Server):
 class Following(subprocess.Popen[bytes]):
     """`redan import` of a running server, which is killed when its context ends."""
 
-    def __init__(self, folder: Path, node: Node, *arguments: str) -> None:
+    def __init__(self, folder: Path, node: Node, *arguments: str, program: Program = TODAY) -> None:
         self._log = folder / "import.log"
         with self._log.open("wb") as log:
             command = [sys.executable, "-m", "kvservice", "import", *arguments, "--endpoint", node.endpoint]
-            super().__init__(command, cwd=ROOT, stdout=log, stderr=log)
+            environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value}
+            super().__init__(command, cwd=program.code, env=environment, stdout=log, stderr=log)
 
     def __exit__(self, *_: object) -> None:
         self.kill()

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import httpx
 import pytest
 import redis
 
@@ -19,8 +20,9 @@ from kvservice.migration.record import Progress
 from kvservice.migration.target import Target
 from kvservice.node.commands.registry import TABLE
 from redan_client import RedanError
+from tests.harness.backups import back_up, endpoint_of, restored
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
-from tests.harness.process import ROOT, NodeProcess
+from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.kvservice.migration.servers import LIBRARY, PROGRAM, Following, Node, Server, redis_server, until
 
 pytestmark = pytest.mark.slow
@@ -92,6 +94,27 @@ def test_status_shows_the_import_and_stays_healthy(node: Node) -> None:
         record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
     during = node.redan("ctl", "status")
     assert ("An import" in before.listed, "An import" in during.listed, during.code) == (False, True, before.code)
+
+
+def test_http_write_is_refused_during_an_import(node: Node, node_process: NodeProcess) -> None:
+    with Target([node.endpoint]) as target:
+        record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
+    url = "http://{}:{}/v1/command".format(*node_process.addresses["admin"])
+    response = httpx.post(url, json={"command": ["SET", "a", "1"]}, timeout=TIMEOUT_S)
+    assert (response.is_client_error, "READONLY" in response.text, node("DBSIZE")) == (True, True, 0)
+
+
+def test_restored_backup_keeps_the_record_and_refuses_the_old_importer(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as process, Target([endpoint_of(process)]) as target:
+        record.begin(target, "one", "source:6379", Progress("source", ""), flushes=False)
+        replay(target, "one", "SET old 1 PXAT 5")
+        back_up(tmp_path / "backup", process)
+    with restored(tmp_path / "backup", tmp_path / "restored") as process, closing(Node(process)) as node:
+        assert node("GET old") == "1"
+        with Target([node.endpoint]) as target, pytest.raises(RedanError, match="another one has taken its place"):
+            replay(target, "one", "INCR old")
+        assert node.redan("import", "--release-deadlines").code == 0
+        assert (node("GET old"), node("INCR new")) == (None, 1)
 
 
 def test_client_that_was_blocked_before_the_import_takes_nothing(node: Node) -> None:
