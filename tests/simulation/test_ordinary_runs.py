@@ -26,7 +26,8 @@ def test_ordinary_seeds_draw_every_condition_and_threshold():
     drawn = [conditions_of(seed) for seed in range(200)]
     unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
     drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
-    assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients"}
+    # Imports have runs of their own (test_imports.py), because the models of most clients do not know READONLY.
+    assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients", "imports"}
     assert {name for each in drawn for name, _ in each.thresholds} == SMALL_VALUES.keys()
 
 
