@@ -31,7 +31,7 @@ from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.host import ScriptHost
 from kvservice.errors import RedanError, Unblocked
 from kvservice.node.commands.pipelining import independent_commands
-from kvservice.node.ports import ServerCall, ServerHandler, ServicePort
+from kvservice.node.ports import ServerCall, ServicePort
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -144,8 +144,8 @@ class NodeCommands:
         session = replica.client.new_session(0)
         session.is_for_peer = True
         try:
-            run: ServerHandler = replica.table.spec_for(args).run
-            reply = run(NodeCall(self, replica.this_node, session), args)
+            call = NodeCall(self, replica.this_node, session)
+            reply: Reply | Pending = replica.machine.delegate(call, replica.table.spec_for(args), args)
         except RedanError as error:
             reply = ErrorReply(error)
         if isinstance(reply, Pending):

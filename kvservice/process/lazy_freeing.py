@@ -6,13 +6,13 @@ Leaves to the caller: calling ``begin`` ten times a second.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.observability import allocator
+from kvservice.state_machine.machine import Machine
 
 SLICE_KEYS: Final = 5000
 """Keys of a flushed database that are freed in one slice: about 1 ms."""
@@ -29,8 +29,9 @@ SHRUNK_SHARE: Final = 8
 class LazyFreeing:
     """Frees what the databases of one node have dropped."""
 
-    def __init__(self, databases: Sequence[Database], after: Callable[[float, Callable[[], None]], object]) -> None:
-        self._databases = databases
+    def __init__(self, machine: Machine, after: Callable[[float, Callable[[], None]], object]) -> None:
+        self._machine = machine
+        self._databases = machine.databases
         self._after = after
         self._long_values = LongValues()
         self._slices = WorkFactor(SLICES_MAX)
@@ -43,6 +44,8 @@ class LazyFreeing:
         used_bytes = sum([db.bytes_used for db in self._databases])
         self._peak_bytes = max(self._peak_bytes, used_bytes)
         has_shrunk = self._peak_bytes - used_bytes > max(SHRUNK_BYTES, self._peak_bytes // SHRUNK_SHARE)
+        # A running snapshot keeps the deleted values, so their pages are free only after it.
+        has_shrunk &= self._machine.snapshot is None
         if not self._is_running and (has_shrunk or any(map(has_pending_frees, self._databases))):
             self._peak_bytes = used_bytes if has_shrunk else self._peak_bytes
             self._is_running = True

@@ -287,7 +287,7 @@ class Server:
             limit.tick,
             value_limit.check,
             memory.tick,
-            LazyFreeing(self.machine.databases, self.loop.call_later).begin,
+            LazyFreeing(self.machine, self.loop.call_later).begin,
             self._announce,
             self.connections.watches.tidy,
             self.replica.blocked.tidy,

@@ -88,7 +88,7 @@ def test_every_node_says_master_and_waits_for_copies(lasting: ClusterProcesses) 
         assert client.execute_command("WAITAOF", 1, 2, 5000) == [1, 2]
         role = client.execute_command("ROLE")
         assert role[0] == b"master"
-        assert len(role[2]) == (2 if node is lasting.leader() else 0)
+        assert len(role[2]) == 2
 
 
 def test_waiting_ends_with_the_time_or_with_the_member_that_comes_back(lasting: ClusterProcesses) -> None:

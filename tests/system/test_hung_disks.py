@@ -54,6 +54,9 @@ def test_without_a_majority_of_disks_writes_get_errors_and_reads_go_on(tmp_path)
                 connection.sendall(b"INCR pending\r\n")
             for connection in connections:
                 assert connection.recv(1000).startswith(b"-UNKNOWN")
+            # A follower's write can time out before the leader begins to refuse new ones.
+            leader.wait_for_events("writes_stalled")
+            for connection in connections:
                 for command in (b"INCR refused", b"EVAL \"redis.call('INCR', 'refused')\" 0"):
                     connection.sendall(command + b"\r\n")
                     assert connection.recv(1000).startswith(b"-CLUSTERDOWN")

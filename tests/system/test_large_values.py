@@ -47,11 +47,10 @@ def digest(value):
     return len(value), sha1(value).hexdigest()
 
 
-def takes_writes(client):
-    try:
-        return client.delete("missing") == 0
-    except redis.exceptions.TryAgainError:
-        return False
+def until_synced(client):
+    """Wait until every node has the log on its disk. While a slow disk is far behind, writes get TRYAGAIN."""
+    until(lambda: client.delete("missing") == 0, "a write", ignoring=(redis.exceptions.TryAgainError,))
+    assert client.execute_command("WAITAOF", 1, 2, 0) == [1, 2]
 
 
 def alarms_of(node):
@@ -63,11 +62,13 @@ def alarms_of(node):
 def test_three_nodes_take_the_largest_value_and_refuse_a_larger_one(tmp_path, mebibytes, options):
     value = noise(mebibytes)
     with ClusterProcesses(tmp_path, 3, *options, *UNDISTURBED) as cluster:
-        leader, (follower, other) = cluster.leader(), cluster.followers()
+        follower, other = cluster.followers()
         client = follower.client()
         assert client.set("key", value)
         assert digest(other.client().get("key")) == digest(value)
+        until_synced(client)
         assert client.eval("redis.call('SET', KEYS[1], ARGV[1]) return 1", 1, "key", value) == 1
+        until_synced(client)
         with Client([follower.grpc_endpoint], settings=Settings(timeout=TIMEOUT_S, attempt_timeout=TIMEOUT_S)) as typed:
             typed.set("key", value)
             assert digest(typed.get("key")) == digest(value)
@@ -75,15 +76,15 @@ def test_three_nodes_take_the_largest_value_and_refuse_a_larger_one(tmp_path, me
                 typed.set("refused", value + b"x")
         with pytest.raises(redis.ResponseError, match="value-bytes-max"):
             follower.client().set("refused", value + b"x")
+        until_synced(client)
         assert client.delete("key") == 1
 
         client.eval(WRITE_IN_PIECES, 0, mebibytes)
-        # Until the leader has synced an entry that is larger than the log's share of memory, writes get TRYAGAIN.
-        until(lambda: takes_writes(client), "the leader's disk")
+        until_synced(client)
         with pytest.raises(redis.ResponseError, match=r"script-write-bytes-max.*none of it was applied"):
             client.eval(WRITE_IN_PIECES, 0, 2 * mebibytes)
         assert (client.llen("list"), client.dbsize()) == (mebibytes, 1)
-        leader.wait_for_events("script_writes_too_much")
+        until(lambda: any(node.has_said("script_writes_too_much") for node in cluster.running()), "the warning")
         until(lambda: "script_too_large" in alarms_of(other), "the alarm")
 
 
