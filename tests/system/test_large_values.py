@@ -53,6 +53,11 @@ def until_synced(client):
     assert client.execute_command("WAITAOF", 1, 2, 0) == [1, 2]
 
 
+def save(node):
+    """Take a snapshot, after the automatic one that a large write may have started."""
+    until(node.client().save, "a snapshot", ignoring=(redis.ResponseError,))
+
+
 def alarms_of(node):
     with urlopen(f"http://{endpoint_of(node, 'admin')}/v1/cluster", timeout=TIMEOUT_S) as answer:
         return [alarm["kind"] for alarm in json.load(answer)["alarms"]]
@@ -105,12 +110,12 @@ def test_the_largest_value_survives_snapshot_backup_export_import_and_slot_move(
 
     with NodeProcess(tmp_path, *options) as node:
         node.client().set("a", value)
-        node.client().save()
+        save(node)
         back_up(tmp_path / "backup", node)
         # This one is in the backup's log, and not in its snapshot.
         node.client().hset("{a}hash", "field", value)
         back_up(tmp_path / "backup", node)
-        node.client().save()
+        save(node)
         node.kill()
         check(node.start())
     restored(tmp_path / "backup", tmp_path / "restored")
