@@ -57,7 +57,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     sync_ms: int | None = None
     """How long writes to the log take; None if there were none lately."""
     is_starved: bool = False
-    """Whether the event loop was late for a large share of the time."""
+    """Whether the event loop was late for a large share of each of the last two seconds. One pause is not enough."""
     cores: float = 1.0
     """The processor time that the node got if it is starved, and otherwise what it could get; at most 1."""
     is_stalled: bool = False
@@ -121,6 +121,7 @@ class Fitness:
         self._checks = 0
         self._round_trips = RoundTrips()
         self._measured = now_ms(), Resources()
+        self._was_late = False
         self._fit_at_ms = self._retry_at_ms = self._quiet_until_ms = now_ms()
         self._committed = 0
         """The commit index at the previous check."""
@@ -185,7 +186,8 @@ class Fitness:
         now_ms = self._now_ms()
         (before_ms, before), self._measured = self._measured, (now_ms, resources)
         seconds = max(1, now_ms - before_ms) / 1000
-        is_starved = resources.late_seconds - before.late_seconds >= STARVED_SHARE * seconds
+        is_late = resources.late_seconds - before.late_seconds >= STARVED_SHARE * seconds
+        is_starved, self._was_late = is_late and self._was_late, is_late
         used_cores = (resources.processor_seconds - before.processor_seconds) / seconds
         return Condition(
             is_disk_hung=self._node.is_disk_hung,

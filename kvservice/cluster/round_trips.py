@@ -2,14 +2,20 @@
 
 A node returns a peer's last timestamp, advanced by the time for which it has held it. So clocks need not agree.
 
-Guarantees: a single late message, as after a pause, changes no result.
+Guarantees: the result is the shortest of the last SAMPLES measurements. A pause of either node makes a message late
+just as a slow link does, but only a slow link delays every one.
 Leaves to the caller: carrying the timestamps.
 Reference: RFC 3550, section 6.4.1 (LSR and DLSR).
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
+from typing import Final
+
+SAMPLES: Final = 8
+"""Pauses often come in series. Taking them for a slow link would lengthen the next failover to several seconds."""
 
 
 class RoundTrips:
@@ -19,7 +25,7 @@ class RoundTrips:
         self._offsets_ms: dict[str, int] = {}
         """Each peer's last timestamp, less this node's time when it arrived."""
         self._newest_ms: dict[str, int] = {}
-        self._samples_ms: dict[str, tuple[int, int]] = {}
+        self._samples_ms: dict[str, deque[int]] = {}
 
     def echoes(self, now_ms: int) -> dict[str, int]:
         """Return the timestamp to send back to each peer."""
@@ -34,7 +40,7 @@ class RoundTrips:
     def sample(self, members: Collection[str]) -> None:
         """Keep the newest measurement of each member, and forget other nodes. Call once a second."""
         for peer, newest_ms in self._newest_ms.items():
-            self._samples_ms[peer] = self._samples_ms.get(peer, (0, 0))[1], newest_ms
+            self._samples_ms.setdefault(peer, deque(maxlen=SAMPLES)).append(newest_ms)
         self._newest_ms.clear()
         for peer in [peer for peer in self._offsets_ms if peer not in members]:
             del self._offsets_ms[peer]
@@ -42,4 +48,5 @@ class RoundTrips:
 
     def to(self, peer: str) -> int:
         """Return the round trip to a peer; 0 if it is not known."""
-        return min(self._samples_ms.get(peer, (0, 0)))
+        samples_ms = self._samples_ms.get(peer, ())
+        return min(samples_ms) if len(samples_ms) > 1 else 0

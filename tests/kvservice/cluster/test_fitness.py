@@ -3,7 +3,7 @@
 import pytest
 
 from kvservice.cluster.fitness import Condition, Resources, available_cores, is_far_better
-from kvservice.cluster.round_trips import RoundTrips
+from kvservice.cluster.round_trips import SAMPLES, RoundTrips
 
 HEALTHY = Condition(sync_ms=0)
 FULL = Condition(is_disk_full=True)
@@ -36,17 +36,26 @@ def test_neither_of_two_comparable_nodes_is_far_better(one, other):
     assert not is_far_better(other, one)
 
 
-def test_round_trips_ignore_clock_offsets_and_a_single_late_message():
+@pytest.mark.parametrize(
+    ("delays_ms", "expected_ms"),
+    [
+        ([100, 100], [0, 200]),
+        ([1, 1, 900, 300, 200, 400, 1], [0, 2, 2, 2, 2, 2, 2]),
+        ([1, *[100] * SAMPLES, 1], [0, *[2] * (SAMPLES - 1), 200, 2]),
+    ],
+    ids=["slow from the start", "a series of pauses", "slow for a while"],
+)
+def test_round_trip_estimate_ignores_clock_offsets_and_pauses_but_not_slow_links(delays_ms, expected_ms):
     here, there, offset_ms = RoundTrips(), RoundTrips(), 1_000_000
     measured = []
-    for number, delay_ms in enumerate([1, 1, 900, 1, 100, 100]):
+    for number, delay_ms in enumerate(delays_ms):
         now_ms = 10_000 * number
         there.received("here", now_ms, None, offset_ms + now_ms + delay_ms)
         answered_ms = offset_ms + now_ms + 2000
         here.received("there", answered_ms, there.echoes(answered_ms)["here"], now_ms + 2000 + delay_ms)
         here.sample(["there"])
         measured.append(here.to("there"))
-    assert measured == [0, 2, 2, 2, 2, 200]
+    assert measured == expected_ms
 
 
 @pytest.mark.parametrize(
