@@ -142,11 +142,6 @@ class Wal:
             raise
         return batch[-1][1]
 
-    def mark_idle(self) -> None:
-        """Write the sync mark of an idle log synchronously. For a log that was not started."""
-        assert self._commits is None, "the thread of the log does this"
-        self._writer.mark()
-
     def records(self, from_index: int = 0) -> Iterator[WalRecord]:
         """Yield the records written so far, starting at or before from_index.
 

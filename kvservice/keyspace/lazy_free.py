@@ -14,12 +14,12 @@ Leaves to the caller: calling ``free_slice`` until nothing is left (process/lazy
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from sys import getrefcount
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.values import FREED_IN_PARTS, Value
 from kvservice.structures import LARGE_BYTES, Collection
+from kvservice.structures.sharing import is_last_shared
 
 BLOCK_BYTES: Final = 512
 """A rough size: the blocks of a list are larger, those of other collections smaller."""
@@ -36,17 +36,6 @@ REGION_BITS: Final = 24
 """Values whose addresses lie within 16 MiB are freed together."""
 SHORT_BYTES_MAX: Final = 512
 """CPython serves objects up to this size from its own arenas, and returns those to the OS itself."""
-
-
-def _references_to_last(items: Sequence[object]) -> int:
-    return getrefcount(items[-1])
-
-
-_UNSHARED: Final = _references_to_last([object()])
-"""The count for an item that only its list refers to. It is measured, because it depends on the version of Python.
-
-The caller must not hold the item in a local variable while it counts: from 3.14 on, not every variable is counted.
-"""
 
 
 class LongValues:
@@ -127,7 +116,7 @@ def free_newest(db: Database, count: int) -> None:
 def _free_last(db: Database) -> bool:
     """Free a part of the last dropped collection; return whether it has left the queue."""
     # Freeing empties the collection, so it is allowed only if nothing else refers to it.
-    if _references_to_last(db.dropped) <= _UNSHARED and db.dropped[-1].free(BLOCKS_A_SLICE):
+    if not is_last_shared(db.dropped) and db.dropped[-1].free(BLOCKS_A_SLICE):
         return False
     db.dropped.pop()
     return True
@@ -135,7 +124,7 @@ def _free_last(db: Database) -> bool:
 
 def _free_dropped(db: Database, budget: int) -> int:
     blocks = min(db.dropped[-1].cost // BLOCK_BYTES, BLOCKS_A_SLICE)
-    is_last_owner = _references_to_last(db.dropped) <= _UNSHARED
+    is_last_owner = not is_last_shared(db.dropped)
     if not _free_last(db):
         return 0
     db.flushed_keys += is_last_owner
@@ -169,7 +158,7 @@ def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
             del values[-SLOTS_PER_KEY:]
             budget -= 1
             continue
-        is_unshared = _references_to_last(values) <= _UNSHARED
+        is_unshared = not is_last_shared(values)
         keys = values[-1]
         if len(keys) > budget and is_unshared:
             # The slot exceeds the budget and no snapshot holds it, so free only part of it.

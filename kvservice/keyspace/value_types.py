@@ -1,7 +1,7 @@
 """What the keyspace must know about a data type: one ``ValueType`` for each Python class that a key can hold.
 
-Guarantees: TYPE, OBJECT ENCODING, COPY and snapshots use only this table, so a new data type needs one ``register``
-call. ``frozen`` and ``thawed`` are inverses of each other.
+Guarantees: TYPE, OBJECT ENCODING, COPY and snapshots use only this table. ``frozen`` and ``thawed`` are inverses of
+each other. CONTRIBUTING.md lists the other places that a new data type needs.
 Leaves to the caller: hot paths recognize strings by their Python type before they consult this table.
 """
 

@@ -27,7 +27,7 @@ TUNING: Final[Mapping[str, str]] = {
     # Memory: deletes are in line, except that a flushed database is taken apart in slices.
     "maxmemory-eviction-tenacity": "10", "lazyfree-lazy-eviction": "no", "lazyfree-lazy-expire": "no",
     "lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-del": "no", "lazyfree-lazy-user-flush": "yes",
-    # Replication is by the consensus log; Redis's own kind and Redis Cluster are off.
+    # Raft replaces Redis's replication, and the failure detection and replica migration of Redis Cluster.
     "replica-serve-stale-data": "no", "slave-serve-stale-data": "no", "replica-priority": "100",
     "slave-priority": "100", "replica-lazy-flush": "no", "slave-lazy-flush": "no", "replica-ignore-maxmemory": "yes",
     "slave-ignore-maxmemory": "yes", "replica-ignore-disk-write-errors": "no", "replica-announced": "yes",
@@ -71,7 +71,7 @@ FIXED: Final[Mapping[str, str]] = {
     "disable-thp": "no", "server_cpulist": "", "bio_cpulist": "", "bgsave_cpulist": "", "aof_rewrite_cpulist": "",
     "tcp-backlog": "511", "socket-mark-id": "0", "bind-source-addr": "",
     "maxmemory-clients": "0",
-    # What this version does not do: ACL files, modules, and more about TLS.
+    # Options of ACLs, modules, replication and TLS that Redan does not have.
     "acl-pubsub-default": "resetchannels", "enable-module-command": "no",
     "enable-protected-configs": "no", "masteruser": "", "masterauth": "", "tls-cluster": "no",
     "tls-replication": "no", "tls-key-file-pass": "",

@@ -58,11 +58,6 @@ class Report(msgspec.Struct, frozen=True):
     level: int = 0
     """The shard's feature level; 0 from a node that knows no level above 4."""
 
-    @property
-    def leader_member(self) -> MemberView | None:
-        """The leader, if the node knows one."""
-        return next((member for member in self.members if member.name == self.leader), None)
-
 
 class ShardMap:
     """The map of one node. It is empty while there is no plan."""

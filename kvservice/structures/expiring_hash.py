@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from binascii import crc32
 from collections.abc import Iterable, Sequence
-from sys import getrefcount
 from typing import Final
 
 import msgspec
 
 from kvservice.structures.runs import ALL
 from kvservice.structures.selected import Hash, SortedSet
+from kvservice.structures.sharing import is_last_shared
 
 DEADLINE_MAX_MS: Final = (1 << 46) - 1
 """The latest deadline that Redis accepts, in the year 4199. A score holds it exactly."""
@@ -166,12 +166,6 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped hash; return whether more is left."""
         # The plain hash was stored on its own before the first deadline, or is so again, and may still be in use.
-        return self.deadlines.free(blocks) or (_references_to_fields(self) <= _UNSHARED and self.fields.free(blocks))
-
-
-def _references_to_fields(value: ExpiringHash) -> int:
-    return getrefcount(value.fields)
-
-
-_UNSHARED: Final = _references_to_fields(ExpiringHash())
-"""The count for fields that nothing else refers to. It is measured, because it depends on the version of Python."""
+        if self.deadlines.free(blocks):
+            return True
+        return not is_last_shared([self.fields], known_owners=1) and self.fields.free(blocks)

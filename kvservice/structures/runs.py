@@ -6,11 +6,12 @@ may change it in place. Copying a million members therefore copies two thousand 
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Sized
-from sys import getrefcount
+from collections.abc import Sized
 from typing import Final, Generic, TypeVar
 
 import google_crc32c
+
+from kvservice.structures.sharing import is_last_shared
 
 ROWS: Final = 16
 """Members per block in the compiled classes. ``free`` counts in such blocks."""
@@ -30,14 +31,6 @@ def crc(text: bytes) -> int:
     return int(google_crc32c.value(text))
 
 
-def _references_to_last(parts: Sequence[object]) -> int:
-    return getrefcount(parts[-1])
-
-
-_UNSHARED: Final = _references_to_last([object()])
-"""The count for a part that only its list refers to. It is measured, because it depends on the version of Python."""
-
-
 def free_parts(parts: list[Part], blocks: int) -> bool:
     """Free the equivalent of ``blocks`` compiled blocks from the end of a list of parts; return whether more is left.
 
@@ -45,7 +38,7 @@ def free_parts(parts: list[Part], blocks: int) -> bool:
     """
     items = max(1, blocks * ROWS)
     while parts and items > 0:
-        if _references_to_last(parts) <= _UNSHARED:
+        if not is_last_shared(parts):
             items -= len(parts[-1])
         parts.pop()
     return bool(parts)

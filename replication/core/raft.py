@@ -316,11 +316,6 @@ class Raft(RaftState):
             sending.send_empty_append(self, to, progress)
         leader.maybe_hand_over(self)
 
-    def forget_leader(self) -> None:
-        """Forget the leader, so that votes can be granted before the timeout. Does nothing with read leases."""
-        if self.role is Role.FOLLOWER and not self.settings.read_lease:
-            self.leader = None
-
     def peer_unreachable(self, peer: str) -> None:
         """Handle a reset connection to ``peer``: messages in flight are lost, and if it was the leader, campaign soon.
 

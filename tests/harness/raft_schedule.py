@@ -316,8 +316,9 @@ class Schedule:
         if len(self.up()) >= 2:
             one, other = self.rng.sample(self.up(), k=2)
             one.raft.peer_unreachable(other.name)
-            if self.rng.random() < 0.3:
-                one.raft.forget_leader()
+            # A node that forgets its leader grants votes at once, so elections meet more states.
+            if self.rng.random() < 0.3 and one.raft.role is Role.FOLLOWER and not one.raft.settings.read_lease:
+                one.raft.leader = None
             one.advance()
 
     def transfer_one(self) -> None:

@@ -228,8 +228,10 @@ class Story:
         self._raft(words).transfer(words.plain[1])
 
     def forget_leader(self, words: Words) -> None:
-        """NAME: make the node forget its current leader."""
-        self._raft(words).forget_leader()
+        """NAME: make a follower forget its leader, as after an election timeout, so that it grants votes."""
+        raft = self._raft(words)
+        if raft.role is Role.FOLLOWER:
+            raft.leader = None
 
     def unreachable(self, words: Words) -> None:
         """NAME PEER: report to NAME that its connection to PEER was reset."""

@@ -21,6 +21,11 @@ def open_log(disk: Disk, options: WalOptions = SMALL, *, must_exist: bool = Fals
     return Wal.open(DIRECTORY, disk, options, salt=SALT, must_exist=must_exist)
 
 
+def mark_idle(wal: Wal) -> None:
+    """Write the sync mark that a started log writes by itself when it has been idle for a while."""
+    wal._writer.mark()
+
+
 def entry(index: int, size: int = 20) -> WalRecord:
     """An entry whose body says its index, so that a mix-up shows."""
     return WalRecord(KIND_ENTRY, index, (b"%d," % index * (size // 2 + 1))[:size])

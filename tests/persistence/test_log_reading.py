@@ -17,6 +17,7 @@ from tests.persistence.logs import (
     frames_of,
     hard_state,
     log_of,
+    mark_idle,
     open_log,
     segment_paths,
     write,
@@ -45,7 +46,7 @@ def test_records_of_the_log_itself_are_not_shown() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write(wal, entry(1))
-    wal.mark_idle()
+    mark_idle(wal)
     wal.close()
     assert [record for _, _, record in read_log(DIRECTORY, disk)] == [entry(1)]
 

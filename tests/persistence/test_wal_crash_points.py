@@ -11,7 +11,17 @@ from persistence.log_writer import WalOptions
 from persistence.record import KIND_ENTRY
 from persistence.wal import Wal
 from tests.harness.disk import FaultyDisk, KeepSector, PowerCutError, keep_all, keep_none
-from tests.persistence.logs import HARD_STATE, SMALL, entry, hard_state, open_log, read_back, write, write_each
+from tests.persistence.logs import (
+    HARD_STATE,
+    SMALL,
+    entry,
+    hard_state,
+    mark_idle,
+    open_log,
+    read_back,
+    write,
+    write_each,
+)
 
 INTERVAL = SMALL._replace(fsync="interval")
 
@@ -32,7 +42,7 @@ class Life:
         self._write(wal, 1, 4, 900)
         self._write(wal, 5, 5, 62_000)  # fills the segment, the next batch switches
         self._write(wal, 6, 8, 900)
-        wal.mark_idle()
+        mark_idle(wal)
         wal.close()
         if self.options.fsync != "always":
             self.acknowledged = self.written

@@ -17,6 +17,7 @@ from tests.persistence.logs import (
     frames_of,
     kept_prefix,
     log_of,
+    mark_idle,
     open_log,
     read_back,
     segment_paths,
@@ -102,7 +103,7 @@ def test_a_bit_flipped_in_any_byte_of_a_covered_log_is_damage(end: str) -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, records)
-    wal.mark_idle() if end == "mark" else wal.close()
+    mark_idle(wal) if end == "mark" else wal.close()
     [path] = segment_paths(disk)
     content = disk.content(path)
     cover = frames_of(disk, path)[-1]
@@ -168,7 +169,7 @@ def test_with_fsync_interval_any_subset_of_unsynced_sectors_leaves_a_prefix_with
     disk = FaultyDisk()
     wal, _ = open_log(disk, options)
     write_each(wal, records[:2])
-    wal.mark_idle()
+    mark_idle(wal)
     write_each(wal, records[2:])
     [path] = segment_paths(disk)
     dirty = disk.dirty_sectors(path)

@@ -19,6 +19,7 @@ from tests.persistence.logs import (
     hard_state,
     kept_prefix,
     log_of,
+    mark_idle,
     open_log,
     read_back,
     segment_paths,
@@ -105,9 +106,9 @@ def test_case_d_the_mark_of_an_idle_log_covers_its_last_frame() -> None:
     disk = FaultyDisk()
     wal, _ = open_log(disk)
     write_each(wal, THREE)
-    wal.mark_idle()
+    mark_idle(wal)
     calls = len(disk.calls)
-    wal.mark_idle()
+    mark_idle(wal)
     assert len(disk.calls) == calls, "one mark is enough"
     wal.close(seal=False)
     path = segment_paths(disk)[0]
@@ -129,7 +130,7 @@ def test_case_d_with_fsync_interval_a_sync_covers_what_was_written_before_it() -
     disk = FaultyDisk()
     wal, _ = open_log(disk, INTERVAL)
     write_each(wal, THREE)
-    wal.mark_idle()
+    mark_idle(wal)
     write(wal, entry(4))
     wal.close(seal=False)
     path = segment_paths(disk)[0]

@@ -21,6 +21,7 @@ from tests.persistence.logs import (
     frames_of,
     hard_state,
     log_of,
+    mark_idle,
     open_log,
     read_back,
     segment_paths,
@@ -86,7 +87,7 @@ def test_any_records_come_back_in_order_over_any_restarts(
         assert wal.write_queued() == len(batch) - 1
         restart = data.draw(st.sampled_from(["no", "close", "kill", "power cut", "idle"]))
         if restart == "idle":
-            wal.mark_idle()
+            mark_idle(wal)
         elif restart != "no":
             wal.close(seal=restart == "close")
             disk = disk.after_power_cut() if restart == "power cut" else disk.after_kill()
@@ -123,7 +124,7 @@ def test_every_frame_size_around_the_end_of_a_segment_fits() -> None:
         disk = FaultyDisk()
         wal, _ = open_log(disk)
         write(wal, records[0])
-        wal.mark_idle()
+        mark_idle(wal)
         wal.close()
         wal, _ = open_log(disk)
         write_each(wal, records[1:])

@@ -8,7 +8,6 @@ import pytest
 
 from replication.core.messages import EntryKind, HardState
 from replication.errors import NotLeading, Stopped
-from replication.node import no_crash
 from tests.replication.node_bench import Bench
 
 
@@ -224,7 +223,3 @@ def test_bytes_that_wait_are_those_proposed_and_not_applied() -> None:
     assert bench.node.bytes_pending == 3
     bench.report_all()
     assert bench.node.bytes_pending == 0
-
-
-def test_the_crash_point_of_production_does_nothing() -> None:
-    no_crash("applied")

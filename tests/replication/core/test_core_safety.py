@@ -69,7 +69,7 @@ def test_appends_of_one_ready_are_acknowledged_once() -> None:
 def test_an_acknowledgement_is_not_lost_with_the_memory_of_the_leader() -> None:
     raft = node(term=1)
     raft.step("n2", AppendEntries(1, 0, 0, 0, entries([1]), 1))
-    raft.forget_leader()
+    raft.leader = None
     assert ready(raft).messages_after == [("n2", AppendReply(1, True, 1, 0, 0, 1))]
 
 

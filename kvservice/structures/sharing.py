@@ -1,0 +1,21 @@
+"""Finds out whether a part of the data is still in use elsewhere, as by a snapshot or a copy, before it is emptied."""
+
+from collections.abc import Sequence
+from sys import getrefcount
+from typing import Final
+
+
+def _references_to_last(items: Sequence[object]) -> int:
+    return getrefcount(items[-1])
+
+
+_UNSHARED: Final = _references_to_last([object()])
+"""The count for an item that only its list refers to. It is measured, because it depends on the version of Python."""
+
+
+def is_last_shared(items: Sequence[object], known_owners: int = 0) -> bool:
+    """Return whether anything refers to the last item, apart from ``items`` and that many other owners.
+
+    The caller must not hold the item in a local variable: from Python 3.14 on, not every variable is counted.
+    """
+    return _references_to_last(items) > _UNSHARED + known_owners
