@@ -77,16 +77,19 @@ def environments(results: Path) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def origins(results: Path) -> str:
-    """Return where the results were measured, and during which of them the machine had other work."""
-    machines = list(environments(results))
-    names: dict[str, list[str]] = {}
-    for name, line in sorted({(name, origin(machine)) for name, machine in machines}):
-        names.setdefault(line, []).append(name)
-    commonest_first = sorted(names, key=lambda line: -len(names[line]))
-    lines = commonest_first[:1] + [f"*Except {', '.join(names[line])}:* {line}" for line in commonest_first[1:]]
-    if busy := sorted({name for name, machine in machines if machine["busy_cores"] > BUSY_CORES_MAX}):
-        lines.append(f"*The machine had other work during: {', '.join(busy)}.*")
-    return "\n".join(lines)
+    """Return the commit and machine of each result, and during which of them the machine had other work."""
+    measured = sorted(environments(results), key=lambda pair: pair[0])
+    names: dict[tuple[str, str, str], dict[str, None]] = {}
+    for name, environment in measured:
+        names.setdefault((environment["date"].split()[0], environment["commit"], machine(environment)), {})[name] = None
+    commonest = max(names, key=lambda origin: len(names[origin]))
+    rows: list[list[Cell]] = [[", ".join(names[each]), *each] for each in sorted(names) if each != commonest]
+    rows.append(["all others" if rows else "all", *commonest])
+    text = table_text({"title": "", "head": ["Results", "Date", "Commit", "Machine"], "rows": rows})
+    text += "\n\nThe other sides are " + "; ".join(sorted({peers(environment) for _, environment in measured})) + "."
+    if busy := sorted({name for name, environment in measured if environment["busy_cores"] > BUSY_CORES_MAX}):
+        text += f" The machine had other work during: {', '.join(busy)}."
+    return text
 
 
 def compared(runs: dict[str, Any], part: str) -> str:
@@ -119,15 +122,16 @@ def flattened(figures: dict[str, Any], before: str = "") -> dict[str, Cell]:
     return flat
 
 
-def origin(machine: dict[str, Any]) -> str:
-    """Return when and where figures were measured."""
-    versions = machine["versions"]
-    words = (
-        f"Measured on {machine['date'].split()[0]} at commit {machine['commit']}, on {machine['cores']} cores of "
-        f"{machine['cpu']}, with {machine['system']}, {machine['file_system']} and Python {versions['python']}, beside "
-        f"Redis {versions['redis-server']}, Valkey {versions['valkey-server']} and etcd {versions['etcd']}."
-    )
-    return f"*{words}*"
+def machine(environment: dict[str, Any]) -> str:
+    """Return the hardware and system on which figures were measured."""
+    system = f"{environment['system']}, {environment['file_system']}, Python {environment['versions']['python']}"
+    return f"{environment['cores']} cores of {environment['cpu']}, {system}"
+
+
+def peers(environment: dict[str, Any]) -> str:
+    """Return the versions of the servers with which Redan was compared."""
+    versions = environment["versions"]
+    return f"Redis {versions['redis-server']}, Valkey {versions['valkey-server']} and etcd {versions['etcd']}"
 
 
 def _words(key: str) -> str:

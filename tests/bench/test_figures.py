@@ -177,7 +177,5 @@ def test_results_of_another_commit_are_named_with_it(tmp_path: Path) -> None:
     machine = environment() | {"busy_cores": 0}
     for name, commit in {"apps": "new", "backup": "old", "idle": "old"}.items():
         (tmp_path / f"{name}.json").write_text(json.dumps({"environment": machine | {"commit": commit}}))
-    most, exception = render.origins(tmp_path).splitlines()
-    assert "commit old" in most
-    assert exception.startswith("*Except apps:*")
-    assert "commit new" in exception
+    rows = [line.split("|") for line in render.origins(tmp_path).splitlines() if line.startswith("|")][2:]
+    assert [(row[1].strip(), row[3].strip()) for row in rows] == [("apps", "new"), ("all others", "old")]
