@@ -42,6 +42,7 @@ class Histories(Checker):
 
     def _flags(self) -> list[str]:
         flags = {"seed": self.plan.seed, "folder": self.cluster.folder, "clocks-are-right": self.plan.clocks_are_right}
+        flags["released-nodes"] = self.plan.released_nodes > 0
         flags["sharded"] = self.plan.shards > 1
         machines = [ports for shard in self.cluster.shards for ports in shard.machines]
         for plane in ("resp", "grpc"):
